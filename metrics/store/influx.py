@@ -25,6 +25,7 @@ from influxdb_client.client.influxdb_client import InfluxDBClient
 from influxdb_client.domain.write_precision import WritePrecision
 from influxdb_client.rest import ApiException
 from influxdb_client.service.write_service import WriteService
+from numpy.typing import ArrayLike
 from urllib3.exceptions import HTTPError
 
 from metrics.errors import StoreFailedError
@@ -536,7 +537,7 @@ class InfluxStore(Outbox):
         self.put(*self._lines.points(points))
 
     def write_nodes(
-        self, signals: Mapping[str, Iterable[float]], nodes: Iterable[str], status: Iterable[str], at_ns: int
+        self, signals: Mapping[str, ArrayLike], nodes: Iterable[str], status: Iterable[str], at_ns: int
     ) -> None:
         """Queue one point for each node, with all its signals and its status; see `LineWriter.nodes`."""
         self.put(*self._lines.nodes(signals, nodes, status, at_ns))

@@ -12,6 +12,7 @@ from datetime import UTC, datetime
 from enum import StrEnum
 from typing import Annotated, Any, Generic, Literal, Self, TypeVar
 
+import numpy as np
 from pydantic import (
     AfterValidator,
     AliasChoices,
@@ -29,7 +30,7 @@ from pydantic import (
 from controller.cluster.ledger.amounts import exact
 from controller.runtime import plant
 from metrics.kpi import CATALOGUE
-from metrics.observation import Capability
+from metrics.observation import Capability, Floats
 from metrics.parameters import Parameters
 
 WHOLE_MAX = 2**63 - 1
@@ -72,10 +73,14 @@ def _is_reading(value: object) -> bool:
     return value is None or not math.isnan(as_number(value))
 
 
-def _readings(values: object, info: ValidationInfo) -> list[float]:
+def _readings(values: object, info: ValidationInfo) -> Floats:
     if not isinstance(values, list) or (info.context == THOROUGH and not all(map(_is_reading, values))):
         raise ValueError("should be a list with a number or null for each node")
-    return [as_number(value) for value in values]
+    if set(map(type, values)) <= {int, float, type(None)}:  # as usual, and then numpy is ten times as fast
+        with suppress(OverflowError):
+            numbers = np.array(values, np.float64)
+            return np.where(np.isfinite(numbers), numbers, np.nan)
+    return np.array([as_number(value) for value in values])
 
 
 def _unix_time(value: object) -> float:
@@ -125,7 +130,7 @@ Tokens = Annotated[int, Field(ge=-WHOLE_MAX, le=WHOLE_MAX)]  # a negative amount
 Amount = Annotated[plant.Tokens, PlainValidator(exact, json_schema_input_type=float | str)]
 Wholes = Annotated[list[Whole], Field(fail_fast=True)]
 Names = Annotated[list[str], Field(max_length=NODES_MAX, fail_fast=True), AfterValidator(_distinct)]
-Readings = Annotated[list[float], PlainValidator(_readings, json_schema_input_type=list[float | None])]
+Readings = Annotated[Floats, PlainValidator(_readings, json_schema_input_type=list[float | None])]
 
 
 class Message(BaseModel):

@@ -31,7 +31,7 @@ from controller.views.telemetry.prometheus_snapshot import worst_nodes
 from controller.views.telemetry.server_states import STATUSES, status_codes
 from metrics.assessment import Assessment
 from metrics.errors import ConfigInvalidError, NotPermittedError, StoreFailedError
-from metrics.observation import SIGNAL_NAMES, Observation
+from metrics.observation import SIGNAL_NAMES, Observation, Topology
 from metrics.store.frame_stream import Frame, Telemetry
 from metrics.store.rollups import Point
 from metrics.store.sqlite import BYTES_A_MIB, DiskSpace, SqliteStore
@@ -306,6 +306,7 @@ class InfluxSink:
         settings = config.influxdb
         self._state, self._status = state, status
         self._clusters: dict[str, str] = {}  # of each node
+        self._topology: Topology | None = None  # that `_clusters` has
         base_ns = None if settings.base_time is None else utc_ns(settings.base_time)
         ends_now = base_ns is None and not real_time
         self._anchor = Anchor(0 if ends_now else base_ns)
@@ -328,10 +329,12 @@ class InfluxSink:
         if node_view is None or observation.signals is None:
             return
         topology = node_view.topology
-        clusters = zip(topology.nodes, topology.cluster_of.tolist(), strict=True)
-        self._clusters.update((node, topology.clusters[cluster]) for node, cluster in clusters)
-        signals = {"gravity": node_view.findings.shown_scores().tolist()}
-        signals |= {name: getattr(observation.signals, name).tolist() for name in SIGNAL_NAMES}
+        if topology is not self._topology:
+            self._topology = topology
+            clusters = zip(topology.nodes, topology.cluster_of.tolist(), strict=True)
+            self._clusters.update((node, topology.clusters[cluster]) for node, cluster in clusters)
+        signals = {"gravity": node_view.findings.shown_scores()}
+        signals |= {name: getattr(observation.signals, name) for name in SIGNAL_NAMES}
         node_statuses = status_codes(node_view, self._status(assessment)).tolist()
         self.store.write_nodes(signals, topology.nodes, (STATUSES[code] for code in node_statuses), at_ns)
 
