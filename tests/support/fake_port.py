@@ -153,7 +153,10 @@ class FakePort:
             "version": "2.0.0",
         }
 
-    def nodes(self):
+    def nodes(self, names=None):
+        return [node for node in self.told_nodes if names is None or node["node"] in names]
+
+    def standings(self):
         return self.told_nodes
 
     def clusters(self):

@@ -7,10 +7,9 @@ The daemon replaces that status as a whole and never changes it, so any thread m
 import hashlib
 import json
 import logging
-import sys
 import time
 from abc import ABC, abstractmethod
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import closing, suppress
 from dataclasses import replace
 from functools import lru_cache
@@ -34,7 +33,7 @@ from controller.views.answers.events import AnomalyFields, EntryFields
 from controller.views.answers.explanation import ExplanationFields
 from controller.views.answers.proposals import ProposalFields
 from controller.views.answers.records import ApprovalFields
-from controller.views.answers.servers import ClusterFields, NodeFields
+from controller.views.answers.servers import ClusterFields, NodeFields, NodeStanding
 from controller.views.answers.service_report import ProblemReportFields, ServiceReportFields
 from controller.views.answers.services import ServiceCountsFields, ServiceFields
 from controller.views.answers.status import StateFields
@@ -403,9 +402,16 @@ class DaemonQueries(ABC):
                 events.append(event)
         return [self.calendar.sentence(event, self.terms) for event in events[-daemon_status.EVENTS_LISTED :]]
 
-    def nodes(self) -> Sequence[NodeFields]:
-        """Each node, the worst first."""
-        return self._as_known_now(servers.nodes(self._status))
+    def nodes(self, names: Collection[str] | None = None) -> Sequence[NodeFields]:
+        """All nodes or those with these names, the worst first."""
+        status = self._status
+        among = None if names is None or status.view is None else status.view.among(names)
+        return self._as_known_now(servers.nodes(status, among))
+
+    def standings(self) -> Sequence[NodeStanding]:
+        """Each node without its texts, the worst first."""
+        nodes = servers.standings(self._status)
+        return nodes if self.outdated() is None else list(map(outdated.standing, nodes))
 
     def _as_known_now(self, nodes: Sequence[NodeFields]) -> Sequence[NodeFields]:
         """The nodes as given; if the latest tick is outdated, none of them is called healthy."""
@@ -414,7 +420,7 @@ class DaemonQueries(ABC):
 
     def out_nodes(self) -> Sequence[NodeFields]:
         """All servers that are out of service."""
-        return servers.nodes(self._status, out_max=sys.maxsize)
+        return servers.out_nodes(self._status)
 
     def repetitions(self) -> Sequence[Repetition]:
         """The patterns in which faults have repeated in the last weeks. Only the notifier's thread may ask."""

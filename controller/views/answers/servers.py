@@ -23,6 +23,17 @@ _STATUSES = 'healthy, suspect, isolating, isolated, reduced, probation, unseen, 
 OUT_ELSEWHERE = "out, not by us"  # in the API; metrics and stores count such a server as isolated
 
 
+class NodeStanding(TypedDict):
+    """The fields of a node by which lists are filtered and sorted. They are quick to find for thousands of nodes."""
+
+    node: str
+    service: str
+    cluster: str
+    status: str
+    active: bool
+    gravity: float | None
+
+
 class SignalFields(TypedDict):
     """One signal of a server, compared with its peers; unknown values are null."""
 

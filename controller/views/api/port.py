@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Protocol
 
@@ -10,7 +10,7 @@ from controller.views.answers.events import AnomalyFields, EntryFields
 from controller.views.answers.explanation import ExplanationFields
 from controller.views.answers.proposals import ProposalFields
 from controller.views.answers.records import ApprovalFields
-from controller.views.answers.servers import ClusterFields, NodeFields
+from controller.views.answers.servers import ClusterFields, NodeFields, NodeStanding
 from controller.views.answers.service_report import ProblemReportFields, ServiceReportFields
 from controller.views.answers.services import ServiceFields
 from controller.views.answers.status import StateFields
@@ -125,8 +125,11 @@ class Port(Protocol):
     def names(self) -> Sequence[str]:
         """All names that `explain` accepts."""
 
-    def nodes(self) -> Sequence[NodeFields]:
-        """Each node."""
+    def nodes(self, names: Collection[str] | None = None) -> Sequence[NodeFields]:
+        """All nodes, or those with these names."""
+
+    def standings(self) -> Sequence[NodeStanding]:
+        """Each node without its texts."""
 
     def explain(self, subject: str) -> ExplanationFields | None:
         """Explain the status of a node, cluster or KPI, the meaning of an alert, or the reason for an event.

@@ -19,7 +19,7 @@ from controller.views.answers.events import AnomaliesAnswer, EventsListAnswer, J
 from controller.views.answers.explanation import ExplanationFields
 from controller.views.answers.proposals import ProposalFields
 from controller.views.answers.records import ApprovalFields
-from controller.views.answers.servers import ClustersAnswer, NodeFields, NodesAnswer
+from controller.views.answers.servers import ClustersAnswer, NodeFields, NodesAnswer, NodeStanding
 from controller.views.answers.service_report import ProblemReportFields, ServiceReportFields
 from controller.views.answers.services import ServiceFields
 from controller.views.answers.status import StateFields
@@ -390,7 +390,7 @@ def _add_queries(routes: Routes, port: Port) -> None:
         query: models.NodesQuery = call.query
         if query.service and query.service not in _service_names(port):  # an empty list would look like a healthy one
             raise _no_service(query.service, port)
-        all_nodes = port.nodes()
+        all_nodes = port.standings()
         clusters = sorted({node["cluster"] for node in all_nodes if node.get("cluster")})
         if query.cluster and clusters and query.cluster not in clusters:
             text = f"there is no cluster or group {query.cluster}{suggestion(query.cluster, clusters)}"
@@ -403,7 +403,8 @@ def _add_queries(routes: Routes, port: Port) -> None:
             and query.service in ("", node.get("service"))
         ]
         fitting.sort(key=_badness, reverse=True)
-        return {"system": port.system, "total": len(fitting), "nodes": fitting[: query.limit]}
+        listed = port.nodes({node["node"] for node in fitting[: query.limit]})
+        return {"system": port.system, "total": len(fitting), "nodes": sorted(listed, key=_badness, reverse=True)}
 
     @routes.get("/api/clusters", tag="nodes", answer=ClustersAnswer)
     def clusters(_call: Call) -> ClustersAnswer:
@@ -493,19 +494,19 @@ def _service_names(port: Port) -> list[str]:
 def _no_service(name: str, port: Port) -> ApiError:
     """404 for a service that does not exist, with similar names."""
     names = _service_names(port)
-    none_yet = "this system has none" if port.nodes() else "no server has been measured yet, see iace status"
+    none_yet = "this system has none" if port.standings() else "no server has been measured yet, see iace status"
     text = f"there is no service {name}{suggestion(name, names) if names else f': {none_yet}'}"
     return ApiError(404, text, fields={"suggestions": nearest(name, names)})
 
 
-def _has_status(node: NodeFields, status: str) -> bool:
+def _has_status(node: NodeStanding, status: str) -> bool:
     """Whether a node has a status; "out" includes all nodes out of service, by whatever cause."""
     if status == models.OUT:
         return node.get("active") is False or node.get("status") in ("isolating", "isolated")
     return status in ("", node.get("status"))
 
 
-def _badness(node: NodeFields) -> tuple[bool, float]:
+def _badness(node: NodeFields | NodeStanding) -> tuple[bool, float]:
     """The sort key of nodes: those out of service first, as a node without requests may have no |g| any more."""
     gravity = node.get("gravity")
     return node.get("active") is False, -math.inf if gravity is None else float(gravity)

@@ -5,7 +5,7 @@ order may have failed since, and is reported as having no data.
 """
 
 from controller.views.answers.explanation import ExplanationFields, KpiFields
-from controller.views.answers.servers import ClusterFields, NodeFields
+from controller.views.answers.servers import ClusterFields, NodeFields, NodeStanding
 from controller.views.answers.services import ServiceFields
 from metrics.kpi import KpiStatus
 from state.journal.records import NodeStatus
@@ -33,6 +33,13 @@ def node(fields: NodeFields, reason: str) -> NodeFields:
         withdrawn["does"] = "waits for measurements"
         withdrawn["to_do"] = _RUN_DOCTOR
     return withdrawn
+
+
+def standing(fields: NodeStanding) -> NodeStanding:
+    """The same as `node`, for a node without its texts."""
+    if fields["status"] not in (NodeStatus.HEALTHY, NodeStatus.UNSEEN):
+        return fields
+    return {**fields, "status": NodeStatus.UNSEEN.value, "gravity": None}
 
 
 def cluster(fields: ClusterFields) -> ClusterFields:

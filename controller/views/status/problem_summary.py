@@ -23,7 +23,7 @@ from controller.views.status.groups import clusters
 from controller.views.status.problem_texts import ShownProblem
 from controller.views.status.records import time_of_day
 from controller.views.status.server_texts import ServerTexts, why_idle
-from controller.views.status.servers import bad_nodes, nodes
+from controller.views.status.servers import bad_nodes, out_nodes
 from metrics.kpi import Kpi, KpiStatus
 from metrics.shell_text import with_name
 from metrics.time_text import iso_time
@@ -48,7 +48,7 @@ _SEVERITIES: list[str] = list(Severity)
 def summary(status: DaemonStatus, problems: Sequence[ShownProblem]) -> SummaryFields:
     """The part of the status that says what is wrong."""
     ranked = clusters(status, 1)
-    out = nodes(status, OUT_LISTED)
+    out = out_nodes(status, OUT_LISTED)
     listed = _problems(problems, status, out)
     if any(fields["alert"] in _BLIND for fields in listed):
         for fields in listed:
@@ -82,7 +82,7 @@ def summary(status: DaemonStatus, problems: Sequence[ShownProblem]) -> SummaryFi
 
 def described(status: DaemonStatus, problems: Sequence[ShownProblem]) -> list[ProblemFields]:
     """The problems as JSON values, in their order."""
-    return _problems(problems, status, nodes(status, OUT_LISTED) if problems else ())
+    return _problems(problems, status, out_nodes(status, OUT_LISTED) if problems else ())
 
 
 def explained_kpi(status: DaemonStatus, kpi: Kpi, problems: Sequence[ShownProblem]) -> ExplanationFields:
@@ -116,7 +116,7 @@ def explained_alert(
 ) -> ExplanationFields:
     """An alert: whether its problem is one of the present `problems`, or of those that are `over`, and what to do."""
     alert = by_name()[name]
-    out = nodes(status, OUT_LISTED)
+    out = out_nodes(status, OUT_LISTED)
     idleness = why_idle(status)
     matches = [problem for problem in problems if problem.alert in (name, alert.implied_by)]
     ended = [problem for problem in over if problem.alert in (name, alert.implied_by)]

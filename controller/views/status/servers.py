@@ -10,7 +10,7 @@ from controller.views.answers.common import AccountFields, NoteFields
 from controller.views.answers.events import ChangeFields
 from controller.views.answers.explanation import ExplanationFields
 from controller.views.answers.problems import NotDoneFields
-from controller.views.answers.servers import OUT_ELSEWHERE, NodeFields, SignalFields
+from controller.views.answers.servers import OUT_ELSEWHERE, NodeFields, NodeStanding, SignalFields
 from controller.views.report.event_text import compared, why_not_reduced, why_refused
 from controller.views.report.run_record import Recorded, Refused
 from controller.views.status.daemon_status import EVENTS_LISTED, DaemonStatus, dated_events, lasts, subjects
@@ -19,7 +19,7 @@ from controller.views.status.records import exemption_fields, time_of_day
 from controller.views.status.repairs import repair_fields
 from controller.views.status.server_texts import ServerTexts
 from controller.views.telemetry.counters import REASONS, fault_label
-from controller.views.telemetry.server_states import shown_status
+from controller.views.telemetry.server_states import STATUSES, shown_status, status_codes
 from metrics.figures import Account, BlindSpot, NodeFigure
 from metrics.fleet.server_load import ROUNDING_MAX_MS, request_rate, response_ms
 from metrics.kpi import ERROR_RATIO
@@ -36,25 +36,65 @@ RENEWALS = (EventKind.RENEWAL_INTENDED, EventKind.RENEWAL_VERIFIED)
 UNUSED = "not in use"  # status of a waiting backup, a free slot or a server disabled by configuration
 
 
-def nodes(status: DaemonStatus, out_max: int | None = None, among: NDArray[np.bool_] | None = None) -> list[NodeFields]:
-    """Each node, the worst first; with `out_max` only those that are out of service, at most so many.
-
-    `among` restricts them to some nodes: bool[N].
-    """
+def nodes(status: DaemonStatus, among: NDArray[np.bool_] | None = None) -> list[NodeFields]:
+    """Each node, the worst first. `among` restricts them to some nodes: bool[N]."""
     view = status.view
     if view is None:
         return []
-    # A server that was bad and has no measurements since comes after the bad ones, and before the healthy ones.
-    was_bad = view.among(status.decided.in_state(*HELD_OUT, ServerState.PROBATION))
-    without_score = np.where(was_bad, status.policies.common.gravity_critical, -1.0)
-    order = np.argsort(-np.where(np.isnan(status.scores), without_score, status.scores), kind="stable")
-    if out_max is not None:
-        is_out = view.among(status.decided.in_state(ServerState.ISOLATING, ServerState.ISOLATED)) | ~view.active
-        is_out &= ~view.among(status.durable.retired)
-        order = order[is_out[order]][:out_max]
+    order = _worst_first(status, view)
     if among is not None:
         order = order[among[order]]
     return [node_fields(ServerTexts(status, view, index)) for index in order.tolist()]
+
+
+def out_nodes(status: DaemonStatus, count_max: int | None = None) -> list[NodeFields]:
+    """The nodes that are out of service, the worst first."""
+    view = status.view
+    if view is None:
+        return []
+    is_out = view.among(status.decided.in_state(ServerState.ISOLATING, ServerState.ISOLATED)) | ~view.active
+    is_out &= ~view.among(status.durable.retired)
+    order = _worst_first(status, view)
+    return [node_fields(ServerTexts(status, view, index)) for index in order[is_out[order]][:count_max].tolist()]
+
+
+def standings(status: DaemonStatus) -> list[NodeStanding]:
+    """Each node without its texts, the worst first."""
+    view = status.view
+    if view is None:
+        return []
+    topology = view.topology
+    statuses = [STATUSES[code] for code in status_codes(view, status.decided).tolist()]
+    for index in np.flatnonzero(view.among({*status.decided.servers, *status.record.forked})).tolist():
+        statuses[index] = _status_of(ServerTexts(status, view, index))
+    services = topology.service_of.tolist()
+    clusters = topology.cluster_of.tolist()
+    is_active = view.active.tolist()
+    scores = status.scores.tolist()
+    return [
+        {
+            "node": topology.nodes[index],
+            "service": topology.services[services[index]],
+            "cluster": topology.clusters[clusters[index]],
+            "status": statuses[index],
+            "active": is_active[index],
+            "gravity": _number(scores[index]),
+        }
+        for index in _worst_first(status, view).tolist()
+    ]
+
+
+def _worst_first(status: DaemonStatus, view: NodeView) -> NDArray[np.intp]:
+    # A server that was bad and has no measurements since comes after the bad ones, and before the healthy ones.
+    was_bad = view.among(status.decided.in_state(*HELD_OUT, ServerState.PROBATION))
+    without_score = np.where(was_bad, status.policies.common.gravity_critical, -1.0)
+    return np.argsort(-np.where(np.isnan(status.scores), without_score, status.scores), kind="stable")
+
+
+def _status_of(texts: ServerTexts) -> str:
+    if _is_only_forked(texts):
+        return NodeStatus.SUSPECT.value
+    return OUT_ELSEWHERE if texts.state is ServerState.OUT_ELSEWHERE else shown_status(texts.server)
 
 
 def bad_nodes(status: DaemonStatus) -> list[NodeId]:
@@ -110,7 +150,6 @@ def node_fields(texts: ServerTexts) -> NodeFields:
     components = zip(findings.names, map(findings.shown, findings.signal_scores[index].tolist()), strict=True)
     exemption = status.decided.exemptions.get(name)
     is_held = view.held is not None and view.held[index]
-    node_status = shown_status(server)
     fields: NodeFields = {
         "node": name,
         "service": status.service_of(name),
@@ -126,7 +165,7 @@ def node_fields(texts: ServerTexts) -> NodeFields:
         "trusted": bool(findings.trusted[index]),
         "active": texts.is_active,
         "down": not texts.is_active and view.is_admitted(name) is True and not is_held,
-        "status": OUT_ELSEWHERE if texts.state is ServerState.OUT_ELSEWHERE else node_status,
+        "status": _status_of(texts),
         "guard": texts.guard,
         "weight_share": server.weight_share,
         "limited_by": texts.limited_by,
@@ -149,7 +188,6 @@ def node_fields(texts: ServerTexts) -> NodeFields:
     if (reported := findings.reported_gravity(index)) is not None:
         fields["reported_gravity"] = reported
     if _is_only_forked(texts):
-        fields["status"] = NodeStatus.SUSPECT.value
         fields["why"] = FORKED
     elif name in status.record.forked:
         fields["why"] = f"{fields['why']}; {FORKED}"

@@ -389,7 +389,8 @@ def test_all_who_are_out_are_asked_for_by_one_word(daemon, capsys):
     """`--status out` lists servers that are out of service for any reason; without any, a sentence says so."""
     theirs = {**daemon.nodes()[0], "node": "node-0009", "status": "out, not by us", "active": False}
     nodes = [*daemon.nodes(), theirs]
-    daemon.nodes = lambda: nodes
+    daemon.standings = lambda: nodes
+    daemon.nodes = lambda names: [node for node in nodes if node["node"] in names]
     listed = json.loads(out(capsys, "nodes", "--status", "out", "--format", "json"))["nodes"]
     assert {node["node"] for node in listed} == {"node-0004", "node-0009"}
     assert out(capsys, "nodes", "--status", "probation") == "no nodes to show\n"

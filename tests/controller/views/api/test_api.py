@@ -623,7 +623,7 @@ def test_an_expensive_request_counts_as_several(api, monkeypatch):
         return []
 
     assert client.get("/api/telemetry/metrics").status_code == 200
-    monkeypatch.setattr(api.port, "nodes", nodes)
+    monkeypatch.setattr(api.port, "standings", nodes)
     assert [client.get("/api/nodes").status_code for _ in range(2)] == [200, 429]
 
 
