@@ -4,9 +4,12 @@ Text without a mark is UTF-8. Another code page is never guessed, because the sa
 error has the line and the remedy.
 """
 
+import bz2
 import codecs
 import gzip
 import io
+import json
+import lzma
 import re
 import zlib
 from collections.abc import Callable, Iterable, Iterator
@@ -14,24 +17,22 @@ from typing import IO, Any
 
 BLOCK_BYTES = 1 << 20
 HEAD_BYTES = 1 << 16
-PAIRS_MIN = 4  # minimum number of byte pairs for a decision
 LINE_MAX = 1 << 20  # characters; a table of 10,000 columns with long names stays below
 TEXT_BYTES_MAX = 10_000_000_000
 UNPACKED_TIMES_MAX, UNPACKED_FREE_BYTES = 200, 16_000_000  # recordings shrink to a tenth or so, logs to a fiftieth
 BLANK_LINES_MAX = 1_100_000  # more than the other lines; a spreadsheet may write all of its 1,048,576 rows
 
+DAMAGE = (EOFError, zlib.error, gzip.BadGzipFile, lzma.LZMAError)  # that reading compressed data raises
+UNPACKERS: dict[bytes, Callable[[IO[bytes]], io.BufferedIOBase]] = {
+    b"\x1f\x8b": gzip.open,
+    b"BZh": bz2.open,
+    b"\xfd7zXZ": lzma.open,
+}  # by the first bytes of a file, since names often lie
+
 _MARK = "\ufeff"
 _CONTROL = re.compile(rb"[\x01-\x08\x0e-\x1a\x1c-\x1f]")  # text has none of these
 _BINARY = "is binary data, not text: unpack it, or export it as CSV or JSON"
 _BLANK_LINE = re.compile(r'\n[ \t,;|"]*+(?=\n)')
-_GZIP = b"\x1f\x8b"
-_MARKS = (
-    (codecs.BOM_UTF8, "utf-8"),
-    (codecs.BOM_UTF32_LE, "utf-32-le"),  # before UTF-16, whose mark it begins with
-    (codecs.BOM_UTF32_BE, "utf-32-be"),
-    (codecs.BOM_UTF16_LE, "utf-16-le"),
-    (codecs.BOM_UTF16_BE, "utf-16-be"),
-)
 
 
 class NotTextError(ValueError):
@@ -44,9 +45,9 @@ class OtherEncodingError(NotTextError):
 
 def decoded(raw: bytes) -> str:
     """Decode a whole file, without its byte-order mark, each line end as one newline; raises `NotTextError`."""
-    encoding, mark = encoding_of(raw)
+    encoding = encoding_of(raw)
     try:
-        text = raw[mark:].decode(encoding).lstrip(_MARK)  # a further mark may have been converted with the text
+        text = raw.decode(encoding).lstrip(_MARK)  # a further mark may have been converted with the text
     except UnicodeDecodeError as error:
         raise _foreign(1, error, encoding) from None
     return text.replace("\r\n", "\n").replace("\r", "\n")
@@ -69,15 +70,12 @@ class TextInput:
     ) -> None:
         self._source = _Counted(file, progress)
         self._text_bytes = 0
-        buffered = io.BufferedReader(self._source, HEAD_BYTES)
-        is_packed = buffered.peek().startswith(_GZIP)
-        self._file = gzip.GzipFile(fileobj=buffered) if is_packed else buffered
-        head = self._read(HEAD_BYTES)
-        detected, mark = encoding_of(head)
-        if detected == "utf-8" and (2 * head.count(0) > len(head) or _CONTROL.search(head)):
+        self._file = unpacked(io.BufferedReader(self._source, HEAD_BYTES))
+        self._head = self._read(HEAD_BYTES)
+        self._encoding = encoding_of(self._head, encoding)
+        beginning = self._head.decode(self._encoding, "replace").encode()
+        if 2 * beginning.count(0) > len(beginning) or _CONTROL.search(beginning):
             raise NotTextError(_BINARY)
-        self._encoding = detected if mark or encoding is None else encoding
-        self._head = head[mark:]
 
     def blocks(self) -> Iterator[str]:
         """The text in blocks of about a megabyte, each line end as one newline.
@@ -92,9 +90,8 @@ class TextInput:
                 text = decoder.decode(raw, final=not following)
             except UnicodeDecodeError as error:
                 raise _foreign(number, error, self._encoding) from None
-            text = (text.lstrip(_MARK) if is_first else text).replace(
-                "\0", ""
-            )  # some tools pad columns with zero bytes
+            text = text.lstrip(_MARK) if is_first else text
+            text = text.replace("\0", "")  # some tools pad columns with zero bytes
             number += text.count("\n")
             blank_lines += len(_BLANK_LINE.findall(text))
             if blank_lines > BLANK_LINES_MAX + (number - blank_lines):
@@ -125,28 +122,27 @@ class TextInput:
     def _read(self, size: int) -> bytes:
         try:
             raw = self._file.read(size)
-        except (EOFError, zlib.error, gzip.BadGzipFile) as error:
-            raise NotTextError(f"is compressed with gzip, and damaged or cut off: {error}") from None
+        except DAMAGE as error:
+            raise NotTextError(f"is compressed, and damaged or cut off: {error}") from None
         self._text_bytes += len(raw)
         if self._text_bytes > max(UNPACKED_FREE_BYTES, UNPACKED_TIMES_MAX * self._source.bytes_read):
-            problem = f"is compressed with gzip, and unpacks to more than {UNPACKED_TIMES_MAX} times its size"
+            problem = f"is compressed, and unpacks to more than {UNPACKED_TIMES_MAX} times its size"
             raise NotTextError(f"{problem}: if it is the right file, unpack it first")
         if self._text_bytes > TEXT_BYTES_MAX:
             raise NotTextError(f"has more than {TEXT_BYTES_MAX:,} bytes of text: export a shorter time")
         return raw
 
 
-def encoding_of(head: bytes) -> tuple[str, int]:
-    """The encoding of a file with this start, and the length of its mark."""
-    for mark, encoding in _MARKS:
-        if head.startswith(mark):
-            return encoding, len(mark)
-    pairs = len(head) // 2
-    if pairs >= PAIRS_MIN and head[1 : 2 * pairs : 2].count(0) > 0.4 * pairs and not head[: 2 * pairs : 2].count(0):
-        return "utf-16-le", 0
-    if pairs >= PAIRS_MIN and head[: 2 * pairs : 2].count(0) > 0.4 * pairs and not head[1 : 2 * pairs : 2].count(0):
-        return "utf-16-be", 0
-    return "utf-8", 0
+def unpacked(stored: io.BufferedReader) -> io.BufferedIOBase:
+    """A file with the content of this one, which may be compressed."""
+    start = stored.peek(8)
+    return next((unpack(stored) for mark, unpack in UNPACKERS.items() if start.startswith(mark)), stored)
+
+
+def encoding_of(head: bytes, code_page: str | None = None) -> str:
+    """The encoding of a file with this start. The user's `code_page` applies unless it is marked as Unicode."""
+    encoding = json.detect_encoding(head)
+    return code_page if code_page and encoding == "utf-8" else encoding
 
 
 def _foreign(first: int, error: UnicodeDecodeError, encoding: str) -> NotTextError:
@@ -156,7 +152,7 @@ def _foreign(first: int, error: UnicodeDecodeError, encoding: str) -> NotTextErr
         return NotTextError(_BINARY)
     before = raw[: error.start].decode(encoding, "replace")
     line = first + (before.count("\n") or before.count("\r"))
-    problem = f"line {line} is not {encoding.upper()} text (byte 0x{raw[error.start]:02x})"
+    problem = f"line {line} is not {encoding.upper().removesuffix('-SIG')} text (byte 0x{raw[error.start]:02x})"
     return OtherEncodingError(f"{problem}: save the file as UTF-8")
 
 

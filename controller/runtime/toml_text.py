@@ -5,47 +5,23 @@ import re
 import unicodedata
 from collections.abc import Mapping
 
-from controller.runtime.documents import DocumentError, LimitError, load_toml, toml_structure
+from controller.runtime.documents import toml_structure
 from controller.runtime.text import NotTextError, decoded
 
-_FOREIGN = re.compile(r"[^\x00-\x7f]")
-_FENCE = re.compile(r"[ \t]*+(?:```+|~~~+)[ \t]*+[\w.-]*+[ \t]*")
+# Outside of strings and comments, TOML has neither. Both come with settings that were copied from a page.
+_PASTED = re.compile(r"[^\x00-\x7f]|`|~")
 
 
 def toml_text(raw: bytes) -> str:
-    """Decode the text of a TOML file, without a Markdown fence around it; other errors are not checked.
-
-    Raises `NotTextError` if it is not text, or has an invalid character, such as a typographic quote, and `LimitError`.
-    """
+    """Decode a TOML file. Raises `NotTextError` if it is no text, or has a character that the parser would not name."""
     text = decoded(raw)
-    if _is_toml(text):
-        return text
-    lines, structure = text.split("\n"), toml_structure(text).split("\n")
-    fences = [index for index, line in enumerate(structure) if _FENCE.fullmatch(line)]
-    for index in fences:
-        lines[index] = structure[index] = ""  # the other lines keep their numbers
-    text = "\n".join(lines)
-    if fences and _is_toml(text):
-        return text
-    if fences and (fences[2:] or "".join(structure[: fences[0]] + structure[fences[-1] :]).strip()):
-        problem = f"line {fences[0] + 1} is the fence of a Markdown code block"
-        raise NotTextError(f"{problem}: keep only the settings, without the fences and the text around them")
-    for number, line in enumerate(structure, start=1):
-        if (match := _FOREIGN.search(line)) is not None:
-            name = unicodedata.name(match[0], repr(match[0])).lower()
-            problem = f"line {number} has an unexpected character ({name}) outside quotes"
-            raise NotTextError(f"{problem}: type it again, with plain spaces and quotes")
+    structure = toml_structure(text)
+    if match := _PASTED.search(structure):
+        line = 1 + structure.count("\n", 0, match.start())
+        name = unicodedata.name(match[0], repr(match[0])).lower()
+        problem = f"line {line} has an unexpected character ({name}) outside quotes"
+        raise NotTextError(f"{problem}: keep only the settings, with plain spaces and quotes, and no Markdown")
     return text
-
-
-def _is_toml(text: str) -> bool:
-    try:
-        load_toml(text)
-    except LimitError:
-        raise
-    except DocumentError:
-        return False
-    return True
 
 
 _BARE_KEY = re.compile(r"[A-Za-z0-9_-]+")

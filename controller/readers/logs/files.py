@@ -1,24 +1,19 @@
 """Reads saved access logs: files, folders and pipes, packed or not, the oldest first."""
 
-import bz2
 import codecs
-import gzip
 import heapq
-import lzma
 import math
 import os
 import re
 import statistics
-import zlib
 from collections import deque
 from collections.abc import Callable, Generator, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
-from io import BufferedIOBase, BufferedReader, BytesIO
+from io import BufferedReader, BytesIO
 from itertools import chain, count, islice
 from operator import itemgetter
 from pathlib import Path
-from typing import IO
 
 import numpy as np
 
@@ -28,7 +23,7 @@ from controller.readers.logs.masking import printable
 from controller.readers.logs.parser import LogParser
 from controller.readers.logs.requests import Requests
 from controller.runtime import pipes
-from controller.runtime.text import UNPACKED_FREE_BYTES, UNPACKED_TIMES_MAX, encoding_of
+from controller.runtime.text import DAMAGE, UNPACKED_FREE_BYTES, UNPACKED_TIMES_MAX, UNPACKERS, encoding_of, unpacked
 from metrics.errors import BadDataError, NotPermittedError
 
 BLOCK_BYTES = 1 << 22
@@ -42,13 +37,7 @@ UNREAD_MAX = 200_000  # lines of a file before its first request
 
 _Blocks = Generator[tuple[Requests, int], None, None]
 
-_UNPACKERS: dict[bytes, Callable[[IO[bytes]], BufferedIOBase]] = {
-    b"\x1f\x8b": lambda file: gzip.GzipFile(fileobj=file),
-    b"BZh": bz2.BZ2File,
-    b"\xfd7zXZ": lzma.LZMAFile,
-}
 _OTHER_PACKERS = {b"\x28\xb5\x2f\xfd": "zstd -dc", b"PK\x03\x04": "unzip -p", b"LPKSHHRH": "journalctl --file"}
-_DAMAGE = (EOFError, zlib.error, gzip.BadGzipFile, lzma.LZMAError)
 _LOKI_ANSWER = re.compile(rb'\s*\{\s*"status"\s*:\s*"success"\s*,\s*"data"\s*:\s*\{\s*"resultType"\s*:\s*"streams"')
 _LOKI_ENTRY = re.compile(rb'\[\s*"(\d{19})"\s*,\s*("(?>[^"\\]++|\\.)*+")')
 _HINT_OF_REQUESTS = re.compile(rb"HTTP/|GET|POST|[sS]tatus|_code")
@@ -175,7 +164,7 @@ class LogFiles:
                     if not has_requests and (lines := lines + data.count(b"\n")) > UNREAD_MAX:
                         self._parser.note(f"{name} is left out: its first {UNREAD_MAX:,} lines have no request")
                         break
-            except _DAMAGE:
+            except DAMAGE:
                 if not has_requests and len(self._files) == 1:
                     raise BadDataError(f"{name} is compressed, and damaged or cut off: copy it again") from None
                 self._parser.note(f"{name} is compressed, and damaged or cut off: only its beginning is read")
@@ -195,7 +184,7 @@ class LogFiles:
             if start.startswith(mark):
                 return _File(path, size_bytes, problem=f"is not text: try `{command} FILE | iace backtest --from -`")
         head, first_s, unread, with_servers = b"", math.inf, scout.counts.unread, _lines_with_servers(scout)
-        with _within_memory(path), suppress(*_DAMAGE, BadDataError, OSError):  # its beginning alone may look damaged
+        with _within_memory(path), suppress(*DAMAGE, BadDataError, OSError):  # its beginning alone may look damaged
             for data in _lines(BufferedReader(BytesIO(start)), self._encoding, lambda: SCOUTED_BYTES // 4):
                 if not head or _HINT_OF_REQUESTS.search(data):
                     first_s = scout.feed(data).end_s.min(initial=math.inf)
@@ -219,13 +208,12 @@ class LogFiles:
         if file.size_bytes is None or file.first_s == math.inf:
             return file
         with_servers, ends = _lines_with_servers(scout), deque[bytes](maxlen=2)
-        with _opened(file.path, SCOUTED_BYTES) as stored, suppress(*_DAMAGE):
+        with _opened(file.path, SCOUTED_BYTES) as stored, suppress(*DAMAGE):
             start = stored.peek(SCOUTED_BYTES)
             pieces = _lines(stored, self._encoding, lambda: SCOUTED_BYTES)
             head = next(pieces, b"")  # it may have the header of a table
-            if not (
-                start.startswith(tuple(_UNPACKERS)) or json_documents.DOCUMENT.match(start)
-            ):  # these have no other way in
+            is_only_read_in_order = start.startswith(tuple(UNPACKERS)) or json_documents.DOCUMENT.match(start)
+            if not is_only_read_in_order:
                 stored.seek(max(stored.tell(), (file.size_bytes // SCOUTED_BYTES - 1) * SCOUTED_BYTES))
             ends.extend(pieces)
         last_s = scout.feed(b"".join([head, *ends])).end_s.max(initial=file.first_s)
@@ -235,7 +223,7 @@ class LogFiles:
 
 def _begins_with_hole(start: bytes) -> bool:
     """Whether the content of a file with these first stored bytes begins with zeros."""
-    with suppress(*_DAMAGE, OSError):
+    with suppress(*DAMAGE, OSError):
         pieces = _all_unpacked(BufferedReader(BytesIO(start)), lambda: len(holes.HOLE))
         return next(pieces, b"").startswith(holes.HOLE)
     return False
@@ -243,7 +231,7 @@ def _begins_with_hole(start: bytes) -> bool:
 
 def _head_after_hole(stored: BufferedReader) -> bytes:
     head = b""
-    with suppress(*_DAMAGE):
+    with suppress(*DAMAGE):
         for piece in _unpacked(stored, lambda: pipes.HEAD_BYTES):
             head += piece
             if len(head) >= pipes.HEAD_BYTES:
@@ -324,9 +312,8 @@ def _lines(stored: BufferedReader, encoding: str | None, size: Callable[[], int]
     """The content in pieces: unpacked, in UTF-8, and with a line for each record of a document in JSON."""
     pieces = _unpacked(stored, size)
     head = next(pieces, b"")
-    detected, mark = encoding_of(head[:SCOUTED_BYTES])
-    encoding = detected if mark or encoding is None else encoding
-    pieces = chain([head[mark:]], pieces)
+    encoding = encoding_of(head, encoding)
+    pieces = chain([head], pieces)
     if encoding != "utf-8":
         pieces = (text.encode(errors="replace") for text in codecs.iterdecode(pieces, encoding, "replace"))
     head = next(filter(None, pieces), b"")
@@ -368,18 +355,16 @@ def _within_limit(pieces: Iterator[bytes], stored: BufferedReader) -> Iterator[b
 
 
 def _all_unpacked(stored: BufferedReader, size: Callable[[], int]) -> Iterator[bytes]:
-    start = stored.peek(8)
-    unpack = next((unpack for mark, unpack in _UNPACKERS.items() if start.startswith(mark)), None)
-    if unpack is None:
+    file = unpacked(stored)
+    if file is stored:
         yield from iter(lambda: stored.read(size()), b"")
         return
-    file = unpack(stored)
     while True:
         piece = bytearray()
         try:
             while len(piece) < size() and (part := file.read1(size())):
                 piece += part
-        except _DAMAGE:
+        except DAMAGE:
             yield bytes(piece)  # what stands before the damage
             raise
         except MemoryError:  # xz declares the size of its dictionary

@@ -1,11 +1,11 @@
 """Text in various formats: marks, encodings, compression, line ends, and lines without end."""
 
+import bz2
 import gzip
 import io
 
 import pytest
 
-from controller.runtime.documents import load_toml
 from controller.runtime.text import NotTextError, TextInput, decoded
 from controller.runtime.toml_text import toml_text
 
@@ -30,7 +30,7 @@ def lines(raw, encoding=None, **limits):
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-le", "utf-16-be", "utf-32"])
 @pytest.mark.parametrize("end", ["\n", "\r\n", "\r"])
-@pytest.mark.parametrize("pack", [bytes, gzip.compress])
+@pytest.mark.parametrize("pack", [bytes, gzip.compress, bz2.compress])
 def test_all_encodings_give_the_same_text(encoding, end, pack):
     """Whatever the encoding, the line ends and the packing are, the lines are the same."""
     raw = TEXT.replace("\n", end).encode(encoding)
@@ -90,6 +90,7 @@ def test_binary_files_are_refused(raw, expected):
     ("text", "problem"),
     [
         ("[plant]\nnodes =\u00a012\n", r"line 2 has an unexpected character \(no-break space\) outside quotes"),
+        ("```toml\n[plant]\n```\n", r"line 1 has an unexpected character \(grave accent\).*no Markdown"),
         ("# für alle\nkind = “embedded”\n", r"line 2 has an unexpected character \(left double quotation mark\)"),
     ],
 )
@@ -103,19 +104,6 @@ def test_invisible_characters_are_named(text, problem):
 def test_valid_text_is_not_changed(text):
     """Strings and comments may contain every character, and the parser reports other errors."""
     assert toml_text(text.encode()) == text
-
-
-@pytest.mark.parametrize("fence", ["```toml\n{}```\n", "\n```\n{}```", "~~~ toml\n{}~~~\n", "{}```\n", "```TOML\n{}"])
-def test_toml_in_a_markdown_fence_is_read(fence):
-    """Settings that were copied from a chat or a page with their fence are the same settings."""
-    settings = '[plant]\nname = """\n```\n"""\n'
-    assert load_toml(toml_text(fence.format(settings).encode())) == {"plant": {"name": "```\n"}}
-
-
-def test_text_around_a_fence_is_named():
-    """It is not left out silently, as it may be meant as a setting."""
-    with pytest.raises(NotTextError, match="line 2 is the fence of a Markdown code block: keep only the settings"):
-        toml_text(b"Here's your file:\n```toml\n[plant]\n```\n")
 
 
 @pytest.mark.parametrize(
