@@ -19,7 +19,7 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import NamedTuple
@@ -63,15 +63,18 @@ class Installation:
     """The IACE in `checkout`, with the data directory `data` in `directory`."""
 
     def __init__(self, checkout: Path, directory: Path) -> None:
+        self.checkout = checkout
         self.directory = directory
         self._environment = {**iace_environment({"api.port": 0}), "PYTHONPATH": str(checkout)}
         self._pid = ""
+        self.output = b""  # of the latest command
 
     def run(self, *arguments: str) -> Cost:
         """Run a command, which must succeed."""
         # A child's peak memory is at least that of its parent, so a small process starts it.
         timed = ["time", "--format", "%U %S %M", *IACE, *arguments, "--data-dir", "data"]
         done = subprocess.run(timed, cwd=self.directory, env=self._environment, capture_output=True, check=False)
+        self.output = done.stdout
         if done.returncode:
             sys.exit(f"iace {' '.join(arguments)} has failed: {done.stderr.decode()}")
         user_s, system_s, memory_kib = map(float, done.stderr.split()[-3:])
@@ -80,15 +83,29 @@ class Installation:
     @contextmanager
     def governing(self, site: LargeSite, seconds: float, *flags: str) -> Iterator[None]:
         """Let a daemon govern the site, once it is ready."""
-        with at_haproxy(site, self.directory) as balancer:
-            command = [*IACE, "govern", *balancer, *flags, "--data-dir", "data"]
-            daemon = ChildProcess(command, self.directory, self._is_ready, seconds, self._environment)
-            try:
-                daemon.start()
-                (self._pid,) = Path(f"/proc/{daemon.pid}/task/{daemon.pid}/children").read_text().split()
-                yield
-            finally:
-                daemon.stop()
+        with at_haproxy(site, self.directory) as balancer, self.serving(["govern", *balancer, *flags], seconds):
+            yield
+
+    @contextmanager
+    def serving(self, arguments: Sequence[str], seconds: float, ready: str = GOVERNS) -> Iterator[None]:
+        """Run a command that serves HTTP, once it answers at the path `ready`."""
+        command = [*IACE, *arguments, "--data-dir", "data"]
+        server = ChildProcess(
+            command, self.directory, lambda: bool(self.url) and answers(self.url + ready), seconds, self._environment
+        )
+        try:
+            server.start()
+            (self._pid,) = Path(f"/proc/{server.pid}/task/{server.pid}/children").read_text().split()
+            yield
+        finally:
+            server.stop()
+
+    @property
+    def url(self) -> str:
+        """The address at which the running command answers; "" until it has printed that."""
+        output = (self.directory / "output").read_text(encoding="utf-8")
+        urls = re.findall(r"(?:answers|serves|serving).* (http://[\d.:]+)", output)
+        return urls[-1] if urls else ""
 
     def daemon_cost(self) -> Cost:
         """What the running daemon has used so far."""
@@ -102,10 +119,6 @@ class Installation:
 
     def _figure(self, file: str, name: str) -> int:
         return int(Path(f"/proc/{self._pid}/{file}").read_text().partition(f"{name}:")[2].split()[0])
-
-    def _is_ready(self) -> bool:
-        urls = re.findall(r"the API answers at (\S+)", (self.directory / "output").read_text(encoding="utf-8"))
-        return bool(urls) and answers(f"{urls[-1]}{GOVERNS}")
 
 
 def costs_at(iace: Installation, age: Age) -> dict[str, Cost]:
