@@ -23,6 +23,7 @@ CACHE = Path(os.environ.get("XDG_CACHE_HOME", Path.home() / ".cache")) / "iace-c
 PINNED, OLDEST, BETWEEN = "pinned", "oldest", "intermediate"
 ENVIRONMENTS = (("3.11", OLDEST), ("3.11", BETWEEN), ("3.14", PINNED))
 FURTHER_ENVIRONMENTS = (("3.12", PINNED), ("3.13", PINNED))
+EXTRAS = ("agents", "postgresql")
 TOOLS = ("pytest", "pytest-timeout", "pytest-xdist", "hypothesis", "jsonschema", "schemathesis")
 TESTS = (
     "tests/controller/views/alerting/test_delivery.py::test_a_mail_goes_by_smtp",
@@ -76,7 +77,7 @@ def _test(directory: Path, interpreter: Path, dependencies: str) -> str:
     pip = (python, "-m", "pip", "install", "--quiet", "--no-compile", "--disable-pip-version-check")
     _run(directory, (interpreter, "-m", "venv", programs.parent))
     _run(directory, (*pip, "hatchling", "editables"))
-    _run(directory, (*pip, "--no-build-isolation", "-c", pins, "-e", f"{ROOT}[postgresql]", *TOOLS))
+    _run(directory, (*pip, "--no-build-isolation", "-c", pins, "-e", f"{ROOT}[{','.join(EXTRAS)}]", *TOOLS))
     _run(directory, (programs / "iace", "run", "--nodes", "10"))
     # Other stages build packages in the checkout meanwhile. `make test` runs the same tests with the guard.
     pytest = (python, "-m", "pytest", "-q", "-p", "no:cacheprovider", "-p", "no:checkout_guard", "-m", SELECTED)
@@ -86,7 +87,9 @@ def _test(directory: Path, interpreter: Path, dependencies: str) -> str:
 def _lower_bounds() -> list[str]:
     """The oldest allowed version of each dependency, as pins."""
     project = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["project"]
-    return [re.sub(r">=([\d.]+).*", r"==\1", dependency) for dependency in project["dependencies"]]
+    extras = [dependency for name in EXTRAS for dependency in project["optional-dependencies"][name]]
+    without_extras = (re.sub(r"\[.*]", "", dependency) for dependency in (*project["dependencies"], *extras))
+    return [re.sub(r">=([\d.]+).*", r"==\1", dependency) for dependency in without_extras]
 
 
 def _interpreter(version: str) -> Path | None:

@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import argparse
 import json
-import math
 import signal
 import sys
 import tempfile
@@ -21,9 +20,9 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import numpy as np
+from matplotlib.colors import LinearSegmentedColormap
 
 from controller.views.report import chart
-from controller.views.report.chart import DASHED, DPI, INK, LABEL_PT, PT, SOFT, Axis, Box, Canvas, text_width
 from controller.views.report.event_text import sentence
 from state.journal.journal import Journal
 from state.machine.event import EventKind
@@ -47,11 +46,6 @@ REPORT_EVERY_S = 5.0
 POOR_S = 0.15
 BIN_S = 2.5
 
-_WIDTH = round(9.2 * DPI)
-_LEFT, _RIGHT = 0.85 * DPI, 9.0 * DPI
-_SERVERS_TOP = 1.02 * DPI
-_SERVER_HEIGHT = 0.2 * DPI
-_CURVE_HEIGHT = 1.05 * DPI
 _GOOD, _POOR, _DRAINED = "#a7dcb4", "#cf222e", "#d0d7de"
 _WITH, _WITHOUT = "#1a7f37", "#cf222e"
 
@@ -248,71 +242,35 @@ class FleetRun:
 def fleet_png(run: FleetRun) -> bytes:
     """The picture as PNG: one row for each server, and below them the share of poor requests in both fleets."""
     servers = sorted(set(run.governed.server) - {"-"}, key=lambda name: (len(name), name))
-    servers_box = Box(_LEFT, _SERVERS_TOP, _RIGHT, _SERVERS_TOP + len(servers) * _SERVER_HEIGHT)
-    curve_top = servers_box.bottom + 0.45 * DPI
-    curve_box = Box(_LEFT, curve_top, _RIGHT, curve_top + _CURVE_HEIGHT)
-    canvas = Canvas(_WIDTH, round(curve_box.bottom + 0.45 * DPI))
-    time = Axis(0.0, run.seconds, _LEFT, _RIGHT)
+    figure, (lanes, curves) = chart.stacked(10.0, [0.5 + 0.25 * len(servers), 2.0], top=0.6, bottom=0.55)
+    figure.suptitle(
+        f"IACE drains and restarts server {run.faulty}, whose health check stays green", size=13, weight="bold"
+    )
+    shares = [_poor_shares(run, run.governed, run.governed.server == server)[1] for server in servers]
+    colours = LinearSegmentedColormap.from_list("answers", [_GOOD, _POOR]).with_extremes(bad=_DRAINED)
+    extent = (0.0, BIN_S * len(shares[0]), len(servers) - 0.5, -0.5)
+    lanes.imshow(np.sqrt(shares), colours, vmin=0.0, vmax=1.0, aspect="auto", extent=extent, interpolation="nearest")
+    lanes.set_yticks(range(len(servers)), servers)
+    lanes.text(run.drained[0], servers.index(run.faulty), "  drained: gets no requests", va="center")
 
-    title = f"IACE drains and restarts server {run.faulty}, whose health check stays green"
-    canvas.text((_LEFT, 0.26 * DPI), title, 13, INK, bold=True, anchor="lm")
-    _legend(canvas, 0.53 * DPI)
-    for row, server in enumerate(servers):
-        top = servers_box.top + row * _SERVER_HEIGHT
-        row_box = servers_box._replace(top=top, bottom=top + _SERVER_HEIGHT - 2)
-        _server(canvas, row_box, time, run, server)
-    _curves(canvas, curve_box, time, run)
+    curves.set_title(f"requests that failed or took over {1000 * POOR_S:.0f} ms, %")
+    for requests, label, colour in ((run.alone, "health checks alone", _WITHOUT), (run.governed, "with IACE", _WITH)):
+        starts_s, poor = _poor_shares(run, requests, np.ones(len(requests), bool))
+        curves.plot(starts_s + BIN_S / 2, 100 * poor, color=colour, label=label)
+    curves.legend(loc="lower right", bbox_to_anchor=(1.0, 0.97), ncols=2)
+
     # The first two labels, and the last two, may be close to each other, so they are on either side of their lines.
-    for at_s, label, anchor in (
-        (run.fault[0], f"{run.faulty} starts to fail", "rs"),
-        (run.drained[0], f"drained after {run.drained[0] - run.fault[0]:.0f} s", "ls"),
-        (run.fault[1], "restarted", "rs"),
-        (run.drained[1], "back in service", "ls"),
+    for at_s, label, side in (
+        (run.fault[0], f"{run.faulty} starts to fail", "right"),
+        (run.drained[0], f"drained after {run.drained[0] - run.fault[0]:.0f} s", "left"),
+        (run.fault[1], "restarted", "right"),
+        (run.drained[1], "back in service", "left"),
     ):
-        for box in (servers_box, curve_box):
-            canvas.down(box, time.at(at_s), INK, 0.9, DASHED)
-        canvas.text((time.at(at_s), servers_box.top - 5 * PT), label, 8, INK, bold=True, anchor=anchor)
-    return canvas.png()
-
-
-def _server(canvas: Canvas, box: Box, time: Axis, run: FleetRun, server: str) -> None:
-    """Colour each interval of a server by its share of poor requests; grey while it is drained."""
-    is_faulty = server == run.faulty
-    middle = (box.top + box.bottom) / 2
-    canvas.text((box.left - 6 * PT, middle), server, 8.5, INK if is_faulty else SOFT, bold=is_faulty, anchor="rm")
-    requests = run.governed
-    for start_s, share in zip(*_poor_shares(run, requests, requests.server == server), strict=True):
-        cell = box._replace(left=time.at(start_s), right=time.at(min(start_s + BIN_S, run.seconds)))
-        if math.isfinite(share):
-            canvas.area(cell, _GOOD)
-            canvas.area(cell, _POOR, math.sqrt(share))
-    if is_faulty:
-        span = box._replace(left=time.at(run.drained[0]), right=time.at(run.drained[1]))
-        canvas.area(span, _DRAINED)
-        canvas.text((span.left + 6 * PT, middle), "drained: gets no requests", 8, INK, anchor="lm")
-
-
-def _curves(canvas: Canvas, box: Box, time: Axis, run: FleetRun) -> None:
-    """Draw the share of poor requests of both fleets."""
-    curves = []
-    for requests in (run.alone, run.governed):
-        starts_s, shares = _poor_shares(run, requests, np.ones(len(requests), bool))
-        curves.append(
-            [(time.at(start_s + BIN_S / 2), 100 * share) for start_s, share in zip(starts_s, shares, strict=True)]
-        )
-    scale = Axis(0.0, 1.15 * max(value for curve in curves for _, value in curve), box.bottom, box.top)
-    heading = f"requests that failed or took over {1000 * POOR_S:.0f} ms, %"
-    canvas.text((box.left, box.top - 5 * PT), heading, 9, INK, bold=True)
-    chart.frame(canvas, box, scale, grid=True)
-    for curve, colour in zip(curves, (_WITHOUT, _WITH), strict=True):
-        canvas.curve(box, chart.parts(curve, scale), colour, 1.8)
-    chart.time_ticks(canvas, box, time)
-    for at_s in chart.named_times(time):
-        canvas.text((time.at(at_s), box.bottom + 6 * PT), f"{at_s:.0f} s", LABEL_PT, SOFT, anchor="mt")
-    x = box.right
-    for label, colour in (("health checks alone", _WITHOUT), ("with IACE", _WITH)):
-        canvas.text((x, box.top - 5 * PT), label, 9, colour, bold=True, anchor="rs")
-        x -= text_width(label, 9, bold=True) + 14 * PT
+        for row in (lanes, curves):
+            row.axvline(at_s, color=chart.INK, linewidth=0.9, linestyle="dashed")
+        lanes.text(at_s, -0.7, label, weight="bold", ha=side)
+    chart.show_times([lanes, curves], 0.0, run.seconds)
+    return chart.png(figure)
 
 
 def _poor_shares(run: FleetRun, requests: Outcomes, selected: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
@@ -324,14 +282,6 @@ def _poor_shares(run: FleetRun, requests: Outcomes, selected: np.ndarray) -> tup
     total = np.bincount(interval[selected], minlength=len(starts_s))
     bad = np.bincount(interval[selected & poor], minlength=len(starts_s))
     return starts_s, np.divide(bad, total, out=np.full(len(starts_s), np.nan), where=total > 0)
-
-
-def _legend(canvas: Canvas, y: float) -> None:
-    x = _LEFT
-    for colour, label in ((_GOOD, "fast answers"), (_POOR, "with errors or slow answers"), (_DRAINED, "drained")):
-        canvas.area(Box(x, y - 4 * PT, x + 10 * PT, y + 4 * PT), colour)
-        canvas.text((x + 14 * PT, y), label, 8.5, SOFT, anchor="lm")
-        x += text_width(label, 8.5) + 28 * PT
 
 
 if __name__ == "__main__":

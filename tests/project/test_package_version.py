@@ -46,7 +46,7 @@ def checkout(tmp_path):
         "pyproject.toml",
         "README.md",
         "LICENSE",
-        "controller/views/report/fonts/LICENSE",
+        "controller/cli.py",
     ):
         (directory / name).parent.mkdir(parents=True, exist_ok=True)
         shutil.copy(ROOT / name, directory / name)
@@ -97,7 +97,7 @@ def test_uncommitted_changes_are_marked(checkout):
 def test_a_plain_copy_is_dated_by_its_newest_file(checkout):
     """So is a checkout on a machine without git. A variable overrides that, as in the build of the image."""
     os.utime(checkout / "pyproject.toml", (0, NOON_S))
-    os.utime(checkout / "controller/views/report/fonts/LICENSE", (0, NOON_S + 61))
+    os.utime(checkout / "controller/cli.py", (0, NOON_S + 61))
     expected = f"{SERIES}.20261230120101+copy"
     assert version_of(checkout, PATH="") == expected
     shutil.rmtree(checkout / ".git")

@@ -3,34 +3,16 @@
 The title names the bad servers that were isolated, and each has a lane with the time for which it was out of service.
 Below is one row for each KPI over plant time, with its limits and the area outside them, and for a cluster one for
 each changed parameter. The controller's states are a ribbon and shaded bands, and events are vertical lines.
-Equal histories give equal bytes on one machine.
 """
+
+from __future__ import annotations
 
 import math
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from typing import TYPE_CHECKING, Literal, NamedTuple
 
-from controller.views.report.chart import (
-    DASHED,
-    DOTTED,
-    DPI,
-    INK,
-    LABEL_PT,
-    LINE,
-    PT,
-    SOFT,
-    SOLID,
-    Axis,
-    Box,
-    Canvas,
-    frame,
-    parts,
-    text_width,
-    time_axis,
-    time_ticks,
-    times,
-)
+from controller.views.report import chart
 from controller.views.report.event_text import vocabulary
 from controller.views.report.isolation_history import Step
 from controller.views.report.run_record import KpiHistory, RunRecord
@@ -41,22 +23,18 @@ from metrics.number_text import counted
 from state.healing.declarations import COUPLINGS
 from state.machine.event import EventKind, Phase
 
+if TYPE_CHECKING:
+    from matplotlib.axes import Axes
+    from matplotlib.figure import Figure
+
 PLOTTED = (*(name for name, kpi in CATALOGUE.items() if kpi.limit is not None), "gravity_wells")
 LOG_FROM = 8.0  # from so many times the limit on, a linear axis would flatten the rest of the curve
 LABEL_SHARE_MIN = 0.07  # a state shorter than this share of the run is too narrow for its name
 
-_WIDTH = 11 * DPI
-_LEFT, _RIGHT = 0.065 * _WIDTH, 0.925 * _WIDTH  # of every row
-_TOP = 0.78 * DPI  # of the ribbon
-_RIBBON_HEIGHT = 0.195 * DPI
-_LANE = 0.2 * DPI  # of an isolated server
+_WIDTH = 11.0  # inches, as are the heights
+_LANE = 0.22
+_ROW = 1.29
 _LANES_MAX = 8
-_ROW = 1.2896 * DPI  # from one KPI to the next
-_ROW_HEIGHT = 0.975 * DPI
-_BELOW = 1.0 * DPI  # for times and the legend
-_SAMPLE = 14.4 * PT  # width of a line or area in the legend
-_HEALTHY_DASHES = (5.0, 2.0)
-_CRITICAL_DASHES = (1.5, 1.5)
 _HEALTHY_LIMIT = "#bf8700"
 _CRITICAL_LIMIT = "#cf222e"
 _PARAMETER_COLOURS = ("#8250df", "#bf3989")  # of the curves in one row
@@ -77,30 +55,23 @@ _RIBBON: Mapping[Phase, tuple[str, str]] = {
 _OTHER_STATE = ("", "#eaeef2")
 
 
-@dataclass(frozen=True, slots=True)
-class Mark:
-    """The style of one kind of event: the dashes of its line; None for an area."""
+class Mark(NamedTuple):
+    """The line of one kind of event."""
 
     label: str
     colour: str
-    style: tuple[float, ...] | None
-
-
-@dataclass(frozen=True, slots=True)
-class _Curve:
-    kpi: Kpi
-    values: Sequence[float]
+    style: Literal["solid", "dashed", "dotted"]
 
 
 MARKS: Mapping[EventKind, Mark] = {
-    EventKind.ISOLATION_VERIFIED: Mark("isolated", "#d55e00", SOLID),
-    EventKind.RESTORATION_VERIFIED: Mark("readmitted", "#009e73", SOLID),
-    EventKind.ISOLATION_BLOCKED: Mark("isolation blocked", "#24292f", DOTTED),
-    EventKind.TRIAL_APPLIED: Mark("trial applied", "#8250df", SOLID),
-    EventKind.TRIAL_KEPT: Mark("trial kept", "#8250df", DASHED),
-    EventKind.TRIAL_ROLLED_BACK: Mark("trial rolled back", "#bf3989", DOTTED),
-    EventKind.STORM_DETECTED: Mark("storm", "#cf222e", DASHED),
-    EventKind.SENSORS_DOUBTED: Mark("sensors doubted", "#cf222e", DOTTED),
+    EventKind.ISOLATION_VERIFIED: Mark("isolated", "#d55e00", "solid"),
+    EventKind.RESTORATION_VERIFIED: Mark("readmitted", "#009e73", "solid"),
+    EventKind.ISOLATION_BLOCKED: Mark("isolation blocked", "#24292f", "dotted"),
+    EventKind.TRIAL_APPLIED: Mark("trial applied", "#8250df", "solid"),
+    EventKind.TRIAL_KEPT: Mark("trial kept", "#8250df", "dashed"),
+    EventKind.TRIAL_ROLLED_BACK: Mark("trial rolled back", "#bf3989", "dotted"),
+    EventKind.STORM_DETECTED: Mark("storm", "#cf222e", "dashed"),
+    EventKind.SENSORS_DOUBTED: Mark("sensors doubted", "#cf222e", "dotted"),
 }
 
 
@@ -108,37 +79,33 @@ def kpis_png(record: RunRecord) -> bytes:
     """The picture as PNG; without data it contains a note."""
     history = record.history
     names = shown(PLOTTED, record.catalogue, history.values)
-    plotted = [_Curve(record.catalogue[name], history.values.get(name, [])) for name in names]
-    isolations = _isolations(record)
+    curves = [(record.catalogue[name], history.values.get(name, [])) for name in names]
+    isolations = [step for step in record.timeline().isolations if step.verified and step.probe is None]
     if isolations and any(map(math.isfinite, history.harm)):  # one bad node barely moves the KPIs of a large cluster
-        plotted.insert(0, _Curve(_HARM, history.harm))
-    lanes = list(dict.fromkeys(isolation.node for isolation in isolations))[:_LANES_MAX]
-    first = _TOP + _RIBBON_HEIGHT + len(lanes) * _LANE + _ROW - _ROW_HEIGHT
-    parameter_rows = _parameter_rows(history)
-    canvas = Canvas(_WIDTH, round(first + _ROW * (len(plotted) + len(parameter_rows) - 1) + _ROW_HEIGHT + _BELOW))
-    _title(canvas, record, isolations)
+        curves.insert(0, (_HARM, history.harm))
+    nodes = list(dict.fromkeys(isolation.node for isolation in isolations))
+    parameters = _changed_parameters(history)
+    lane_count = 1 + len(nodes[:_LANES_MAX])
+    heights = [_LANE] * lane_count + [_ROW] * (len(curves) + len(parameters))
+    figure, rows = chart.stacked(_WIDTH, heights, top=0.75, bottom=1.0)
+    _title(figure, record, nodes)
     if not history.plant_time_s:
-        canvas.text((_WIDTH / 2, canvas.height / 2), "nothing was observed", 14, SOFT, anchor="mm")
-        return canvas.png()
-    low, high = history.plant_time_s[0], history.plant_time_s[-1]
-    time = time_axis(low, high, _LEFT, _RIGHT)
-    _ribbon(canvas, history, time)
-    for number, node in enumerate(lanes):
-        top = _TOP + _RIBBON_HEIGHT + number * _LANE + 2 * PT
-        lane = Box(_LEFT, top, _RIGHT, top + _LANE - 2 * PT)
-        _lane(canvas, lane, time, node, [isolation for isolation in isolations if isolation.node == node])
-    rows: list[_Curve | tuple[str, ...]] = [*plotted, *parameter_rows]
-    for row, subject in enumerate(rows):
-        top = first + row * _ROW
-        box = Box(_LEFT, top, _RIGHT, top + _ROW_HEIGHT)
-        if isinstance(subject, _Curve):
-            _kpi(canvas, box, record, time, subject)
-        else:
-            parameter_row(canvas, box, record, time, subject)
-        time_ticks(canvas, box, time)
-    times(canvas, box, time)
-    _legend(canvas, record)
-    return canvas.png()
+        for row in rows:
+            row.remove()
+        figure.text(0.5, 0.5, "nothing was observed", size=14, color=chart.SOFT, ha="center")
+        return chart.png(figure)
+
+    chart.show_times(rows, history.plant_time_s[0], history.plant_time_s[-1])
+    _ribbon(rows[0], history)
+    for row, node in zip(rows[1:lane_count], nodes, strict=False):
+        _lane(row, node, [isolation for isolation in isolations if isolation.node == node])
+    for row, (kpi, values) in zip(rows[lane_count:], curves, strict=False):
+        _kpi(row, record, kpi, values)
+    for row, parameter_names in zip(rows[lane_count + len(curves) :], parameters, strict=True):
+        parameter_row(row, record, parameter_names)
+    legend = {str(handle.get_label()): handle for row in rows for handle in row.get_legend_handles_labels()[0]}
+    figure.legend(legend.values(), legend.keys(), loc="lower center", ncols=7)
+    return chart.png(figure)
 
 
 def spans(history: KpiHistory) -> Iterator[tuple[Phase, float, float]]:
@@ -151,7 +118,7 @@ def spans(history: KpiHistory) -> Iterator[tuple[Phase, float, float]]:
             start = tick
 
 
-def _parameter_rows(history: KpiHistory) -> list[tuple[str, ...]]:
+def _changed_parameters(history: KpiHistory) -> list[tuple[str, ...]]:
     """The parameters that have changed; the couplings share a row."""
     values = {(name, value) for setting in set(filter(None, history.parameters)) for name, value in setting.items()}
     counts = Counter(name for name, _ in values)
@@ -160,175 +127,120 @@ def _parameter_rows(history: KpiHistory) -> list[tuple[str, ...]]:
     return [*couplings, *((name,) for name in changed if name not in COUPLINGS)]
 
 
-def _isolations(record: RunRecord) -> Sequence[Step]:
-    """The isolations of bad nodes, without those of test faults."""
-    isolations = record.timeline().isolations
-    return [isolation for isolation in isolations if isolation.verified and isolation.probe is None]
-
-
-def _title(canvas: Canvas, record: RunRecord, isolations: Sequence[Step]) -> None:
-    outcome, terms = record.outcome, vocabulary(record.system)
+def _title(figure: Figure, record: RunRecord, isolated: Sequence[str]) -> None:
+    outcome = record.outcome
+    terms = vocabulary(record.system)
     verdict = "running" if outcome is None else f"exit code {int(outcome.code)}"
     verdict = verdict if outcome is None or terms.is_fleet else f"{outcome.code.name}, {verdict}"
     colour = _GOOD if outcome is not None and outcome.coherent else _CRITICAL_LIMIT
-    if nodes := list(dict.fromkeys(isolation.node for isolation in isolations)):
-        names = nodes[0] if len(nodes) == 1 else counted(len(nodes), terms.node)
-        verdict = f"{names} {'was' if len(nodes) == 1 else 'were'} bad and isolated · {verdict}"
+    if isolated:
+        names = f"{isolated[0]} was" if len(isolated) == 1 else f"{counted(len(isolated), terms.node)} were"
+        verdict = f"{names} bad and isolated · {verdict}"
         colour = _REPAIRED if colour == _GOOD else colour
-    canvas.text((_LEFT, 0.28 * DPI), verdict, 14, colour, bold=True, anchor="lm")
     parts = [record.system, *([terms.sizes(record.nodes, record.clusters)] if record.nodes else [])]
     subtitle = " · ".join([*parts, *([f"seed {record.seed}", f"scenario {record.scenario}"] if terms.tunable else [])])
-    canvas.text((_LEFT, 0.53 * DPI), subtitle, 9.5, SOFT, anchor="lm")
+    height = figure.get_figheight()
+    figure.text(0.95, height - 0.35, verdict, size=14, color=colour, weight="bold", transform=figure.dpi_scale_trans)
+    figure.text(0.95, height - 0.58, subtitle, size=9.5, color=chart.SOFT, transform=figure.dpi_scale_trans)
 
 
-def _ribbon(canvas: Canvas, history: KpiHistory, time: Axis) -> None:
-    box = Box(_LEFT, _TOP, _RIGHT, _TOP + _RIBBON_HEIGHT)
-    _bands(canvas, box, history, time, alpha=1.0)
-    for phase, start, end in spans(history):
-        label, share = _RIBBON.get(phase, _OTHER_STATE)[0], (end - start) / (time.high - time.low)
+def _ribbon(row: Axes, history: KpiHistory) -> None:
+    row.set_axis_off()
+    _bands(row, history, alpha=1.0)
+    from_s, until_s = row.get_xlim()
+    for phase, start_s, end_s in spans(history):
+        label = _RIBBON.get(phase, _OTHER_STATE)[0]
+        share = (end_s - start_s) / (until_s - from_s)
         if share >= LABEL_SHARE_MIN or (len(label) <= 3 and share >= 0.015):  # noqa: PLR2004 - roman numerals need little room
-            middle = time.at((start + end) / 2), (box.top + box.bottom) / 2
-            canvas.text(middle, label, LABEL_PT, INK, anchor="mm")
+            row.text((start_s + end_s) / 2, 0.45, label, ha="center", va="center", transform=row.get_xaxis_transform())
 
 
-def _lane(canvas: Canvas, box: Box, time: Axis, node: str, isolations: Sequence[Step]) -> None:
-    """Show when a node was isolated, with the reason where there is room."""
-    middle = (box.top + box.bottom) / 2
-    canvas.area(box, _OTHER_STATE[1])
-    if has_room := text_width(node, LABEL_PT, bold=True) + 6 * PT < box.left:
-        canvas.text((box.left - 4 * PT, middle), node, LABEL_PT, _REPAIRED, bold=True, anchor="rm")
-    prefix = "" if has_room else f"{node} "
+def _lane(row: Axes, node: str, isolations: Sequence[Step]) -> None:
+    """Show when a node was isolated, and the first reason."""
+    row.set(facecolor=_OTHER_STATE[1], yticks=[])
+    row.spines[:].set_visible(False)
     for isolation in isolations:
-        end_s = time.high if isolation.restored_at_s is None else isolation.restored_at_s
-        span = box._replace(left=time.at(isolation.intended_at_s), right=time.at(end_s))
-        canvas.area(span, _RIBBON[Phase.ISOLATING][1])
-        for text in (f"{prefix}isolated: {isolation.reason}", f"{prefix}isolated", node):
-            if text_width(text, LABEL_PT) + 8 * PT < span.right - span.left:
-                canvas.text((span.left + 4 * PT, middle), text, LABEL_PT, INK, anchor="lm")
-                break
+        end_s = row.get_xlim()[1] if isolation.restored_at_s is None else isolation.restored_at_s
+        row.axvspan(isolation.intended_at_s, end_s, color=_RIBBON[Phase.ISOLATING][1], linewidth=0)
+    row.text(
+        0.005, 0.45, f"{node} isolated: {isolations[0].reason}", va="center", transform=row.transAxes, clip_on=True
+    )
 
 
-def _bands(canvas: Canvas, box: Box, history: KpiHistory, time: Axis, *, alpha: float) -> None:
+def _bands(row: Axes, history: KpiHistory, *, alpha: float) -> None:
     """Shade the controller's states."""
-    for phase, start, end in spans(history):
-        colour = _RIBBON.get(phase, _OTHER_STATE)[1]
-        canvas.area(box._replace(left=time.at(start), right=time.at(end)), colour, alpha)
+    states = list(spans(history))
+    ranges = [(start_s, end_s - start_s) for _, start_s, end_s in states]
+    colours = [_RIBBON.get(phase, _OTHER_STATE)[1] for phase, _, _ in states]
+    row.broken_barh(ranges, (0, 1), facecolors=colours, alpha=alpha, transform=row.get_xaxis_transform())
 
 
-def _kpi(canvas: Canvas, box: Box, record: RunRecord, time: Axis, curve: _Curve) -> None:
-    history, kpi, values = record.history, curve.kpi, curve.values
-    finite = [value for value in values if math.isfinite(value)]
-    _bands(canvas, box, history, time, alpha=0.2)
-    _heading(canvas, box, kpi)
-    if finite:
-        scale = _scale(box, kpi, finite)
-        _limits(canvas, box, scale, kpi)
-        _marks(canvas, box, record, time)
-        frame(canvas, box, scale, whole_numbers=kpi.limit is None)
-        points = [(time.at(at_s), value) for at_s, value in zip(history.plant_time_s, values, strict=False)]
-        canvas.curve(box, parts(points, scale, stepped=kpi.name in COUNTED), LINE, 1.4)
-        _last(canvas, box, scale, kpi, values[-1])
-    else:
-        _marks(canvas, box, record, time)
-        frame(canvas, box)
-        canvas.text(((box.left + box.right) / 2, (box.top + box.bottom) / 2), "not known", 9, SOFT, anchor="mm")
+def _background(row: Axes, record: RunRecord) -> None:
+    """Draw the states and the events."""
+    _bands(row, record.history, alpha=0.2)
+    for kind, mark in MARKS.items():
+        if times_s := [recorded.event.at_s for recorded in record.events if recorded.event.kind is kind]:
+            transform = row.get_xaxis_transform()
+            row.vlines(times_s, 0, 1, mark.colour, mark.style, label=mark.label, linewidth=1.1, transform=transform)
+    row.locator_params("y", nbins=4)
 
 
-def parameter_row(canvas: Canvas, box: Box, record: RunRecord, time: Axis, names: Sequence[str]) -> None:
-    """Draw the parameters with these names on one scale, each named in its colour with its last value."""
-    history = record.history
-    ticks = zip(history.plant_time_s, history.parameters, strict=True)
-    samples = [(at_s, values) for at_s, values in ticks if values and values.keys() >= set(names)]
-    extent = [0.0, *(1.25 * values[name] for _, values in samples for name in names)]
-    scale = Axis(min(extent), max(extent) if any(extent) else 1.0, box.bottom, box.top)
-    _bands(canvas, box, history, time, alpha=0.2)
-    _marks(canvas, box, record, time)
-    frame(canvas, box, scale)
-    left = box.left
-    for name, colour in zip(names, _PARAMETER_COLOURS, strict=False):
-        points = [(time.at(at_s), values[name]) for at_s, values in samples]
-        canvas.curve(box, parts(points, scale, stepped=True), colour, 1.4)
-        heading = f"{PARAMETER_SYMBOLS.get(name, name)} = {points[-1][1]:.3g}"
-        canvas.text((left, box.top - 4 * PT), heading, 9.5, colour, bold=True)
-        left += text_width(heading, 9.5, bold=True) + 12 * PT
-
-
-def _heading(canvas: Canvas, box: Box, kpi: Kpi) -> None:
+def _kpi(row: Axes, record: RunRecord, kpi: Kpi, values: Sequence[float]) -> None:
+    _background(row, record)
     unit = "" if kpi.unit in ("1", "node") else f", {kpi.unit}"
     name = f"{kpi.name}{unit}: {kpi.meaning}".removesuffix(": ")
-    base = box.top - 4 * PT
-    canvas.text((box.left, base), kpi.meaning if kpi.meaning and kpi.name in COUNTED else name, 9.5, INK, bold=True)
+    row.set_title(kpi.meaning if kpi.meaning and kpi.name in COUNTED else name)
+    finite = [value for value in values if math.isfinite(value)]
+    if not finite:
+        row.set_yticks([])
+        row.text(0.5, 0.5, "not known", color=chart.SOFT, ha="center", transform=row.transAxes)
+        return
+    _scale(row, kpi, finite)
+    times_s = record.history.plant_time_s
+    style = "steps-post" if kpi.name in COUNTED else "default"
+    row.plot(times_s[: len(values)], values[: len(times_s)], color=chart.LINE, drawstyle=style)
+    if math.isfinite(last := values[-1]):
+        is_outside = kpi.limit is not None and kpi.limit.status(last) is not KpiStatus.HEALTHY
+        chart.label_end(row, max(last, row.get_ylim()[0]), f"{last:.3g}", _CRITICAL_LIMIT if is_outside else chart.LINE)
     if kpi.limit is not None:
-        canvas.text((box.right, base), f"healthy {limit_text(kpi)}", 8, SOFT, anchor="rs")
+        row.set_title(f"healthy {limit_text(kpi)}", loc="right", size=8, weight="normal", color=chart.SOFT)
+        worst = row.get_ylim()[0 if kpi.limit.side is Side.AT_LEAST else 1]
+        row.axhspan(kpi.limit.healthy, worst, color=_CRITICAL_LIMIT, alpha=0.055, linewidth=0)
+        row.axhline(kpi.limit.healthy, color=_HEALTHY_LIMIT, linewidth=1.1, linestyle="dashed", label="healthy limit")
+        if kpi.limit.critical is not None:
+            row.axhline(kpi.limit.critical, color=_CRITICAL_LIMIT, linestyle="dotted", label="critical limit")
 
 
-def _scale(box: Box, kpi: Kpi, finite: Sequence[float]) -> Axis:
-    """The axis of a KPI, which includes all values and the healthy limit."""
-    low, high, logarithmic = min(finite), max(finite), False
+def _scale(row: Axes, kpi: Kpi, finite: Sequence[float]) -> None:
+    """Let the axis include all values and the healthy limit."""
+    low = min(finite)
+    high = max(finite)
     if kpi.limit is None:
-        low, high = min(0.0, low), max(1.0, high) * 1.15
-    elif kpi.limit.side is Side.AT_MOST:
-        healthy = kpi.limit.healthy
-        logarithmic = healthy > 0 and high > LOG_FROM * healthy
-        if logarithmic:
-            low, high = min(healthy, *(value for value in finite if value > 0)) / 1.5, high * 1.6
-        else:
-            low, high = min(0.0, low), max(high, healthy) * 1.18
-    else:
-        low, high = min(low, kpi.limit.healthy), max(high, kpi.limit.healthy)
-        pad = 0.14 * max(high - low, 0.01)
-        low, high = low - pad, min(high + pad, max(1.0, high) + 0.01)
-    if math.isclose(low, high, abs_tol=1e-99):
-        high = low + 1.0
-    return Axis(low, high, box.bottom, box.top, logarithmic)
-
-
-def _limits(canvas: Canvas, box: Box, scale: Axis, kpi: Kpi) -> None:
-    if kpi.limit is None:
+        row.set_ylim(min(0.0, low), max(1.0, high) * 1.15)
+        row.locator_params("y", integer=True)
         return
-    healthy = scale.at(kpi.limit.healthy)
-    unhealthy = box._replace(top=healthy) if kpi.limit.side is Side.AT_LEAST else box._replace(bottom=healthy)
-    canvas.area(unhealthy, _CRITICAL_LIMIT, 0.055)
-    canvas.across(box, healthy, _HEALTHY_LIMIT, 1.1, _HEALTHY_DASHES)
-    if kpi.limit.critical is not None and scale.low < kpi.limit.critical < scale.high:
-        canvas.across(box, scale.at(kpi.limit.critical), _CRITICAL_LIMIT, 1.1, _CRITICAL_DASHES)
-
-
-def _marks(canvas: Canvas, box: Box, record: RunRecord, time: Axis) -> None:
-    for recorded in record.events:
-        mark = MARKS.get(recorded.event.kind)
-        if mark is not None and time.low <= recorded.event.at_s <= time.high:
-            canvas.down(box, time.at(recorded.event.at_s), mark.colour, 0.9, mark.style or SOLID)
-
-
-def _last(canvas: Canvas, box: Box, scale: Axis, kpi: Kpi, last: float) -> None:
-    if not math.isfinite(last):
+    healthy = kpi.limit.healthy
+    if kpi.limit.side is Side.AT_MOST and healthy > 0 and high > LOG_FROM * healthy:
+        row.set_yscale("log")
+        row.set_ylim(min(healthy, *(value for value in finite if value > 0)) / 1.5, high * 1.6)
+        row.yaxis.set_major_formatter("{x:g}")
+        row.minorticks_off()
         return
-    outside = kpi.limit is not None and kpi.limit.status(last) is not KpiStatus.HEALTHY
-    colour = _CRITICAL_LIMIT if outside else LINE
-    canvas.text((box.right + 5 * PT, scale.at(last)), f"{last:.3g}", 8.5, colour, bold=True, anchor="lm")
+    low = min(low, healthy, 0.0 if kpi.limit.side is Side.AT_MOST else low)
+    high = max(high, healthy)
+    margin = 0.14 * max(high - low, 0.01 * abs(healthy) or 0.01)
+    row.set_ylim(low - margin if low else 0.0, high + margin)
 
 
-def _legend(canvas: Canvas, record: RunRecord) -> None:
-    """Draw the legend of lines and colours, in columns of two below the times."""
-    present = {recorded.event.kind for recorded in record.events}
-    lines = [
-        Mark("healthy limit", _HEALTHY_LIMIT, _HEALTHY_DASHES),
-        Mark("critical limit", _CRITICAL_LIMIT, _CRITICAL_DASHES),
-        *(mark for kind, mark in MARKS.items() if kind in present),
-    ]
-    states = [phase for phase in (Phase.ISOLATING, Phase.HEALING, Phase.SAFE_MODE) if phase in record.history.phases]
-    entries = [*lines, *(Mark(phase.value, _RIBBON[phase][1], None) for phase in states)]
-    columns = [entries[start : start + 2] for start in range(0, len(entries), 2)]
-    widths = [_SAMPLE + max(text_width(entry.label, 8) for entry in column) + 19 * PT for column in columns]
-    left = (_WIDTH - sum(widths)) / 2
-    for column, width in zip(columns, widths, strict=True):
-        for row, entry in enumerate(column):
-            y = canvas.height - (26 - 12 * row) * PT
-            sample = Box(left, y - 3 * PT, left + _SAMPLE, y + 3 * PT)
-            if entry.style is None:
-                canvas.area(sample, entry.colour)
-            else:
-                canvas.across(sample, y, entry.colour, 1.4, entry.style)
-            canvas.text((left + _SAMPLE + 6.4 * PT, y), entry.label, 8, INK, anchor="lm")
-        left += width
+def parameter_row(row: Axes, record: RunRecord, names: Sequence[str]) -> None:
+    """Draw the parameters with these names on one scale, each named in its colour with its last value."""
+    _background(row, record)
+    ticks = zip(record.history.plant_time_s, record.history.parameters, strict=True)
+    samples = [(at_s, values) for at_s, values in ticks if values and values.keys() >= set(names)]
+    for number, (name, colour) in enumerate(zip(names, _PARAMETER_COLOURS, strict=False)):
+        series = [values[name] for _, values in samples]
+        row.step([at_s for at_s, _ in samples], series, where="post", color=colour)
+        heading = f"{PARAMETER_SYMBOLS.get(name, name)} = {series[-1]:.3g}"
+        row.text(0.22 * number, 1.07, heading, size=9.5, color=colour, weight="bold", transform=row.transAxes)
+    extent = [0.0, *(1.25 * values[name] for _, values in samples for name in names)]
+    row.set_ylim(min(extent), max(extent) if any(extent) else 1.0)

@@ -292,27 +292,15 @@ def as_png(history: History, path: Path) -> None:
     Raises:
         OSError: the file cannot be written.
     """
-    from controller.views.report import chart  # noqa: PLC0415 - only pictures need Pillow
-    from controller.views.report.chart import DPI, PT, Axis, Box, Canvas  # noqa: PLC0415 - as above
+    from controller.views.report import chart  # noqa: PLC0415 - only pictures need matplotlib
 
-    canvas = Canvas(10 * DPI, 3 * DPI)
-    box = Box(0.7 * DPI, 0.35 * DPI, 9.6 * DPI, 2.5 * DPI)
-    canvas.text((box.left, box.top - 6 * PT), history.series, 9.5, chart.INK, bold=True)
-    values = [value for value in history.values if math.isfinite(value)]
-    if values:
-        low, high = min(values), max(values)
-        pad = 0.05 * (high - low) or 0.05 * abs(high) or 1.0
-        scale = Axis(low - pad, high + pad, box.bottom, box.top)
+    figure, (row,) = chart.stacked(10.0, [2.4], top=0.1, bottom=0.5)
+    row.set_title(history.series)
+    row.grid(axis="y", color="#e7eaed")
+    if history.samples:
         times_s = [sample.at_ns / NS_PER_S for sample in history.samples]
-        time = chart.time_axis(times_s[0], times_s[-1], box.left, box.right)
-        chart.frame(canvas, box, scale, intervals_max=7, grid=True)
-        chart.time_ticks(canvas, box, time)
-        chart.times(canvas, box, time)
-        points = [(time.at(at_s), value) for at_s, value in zip(times_s, history.values, strict=True)]
-        canvas.curve(box, chart.parts(points, scale), chart.LINE, 1.2)
-        if len(points) == 1:  # a single point has no line
-            x, y = time.at(times_s[0]), scale.at(values[0])
-            canvas.area(Box(x - 2 * PT, y - 2 * PT, x + 2 * PT, y + 2 * PT), chart.LINE)
+        row.plot(times_s, history.values, color=chart.LINE, marker="o" if len(times_s) == 1 else "")
+        chart.show_times([row], times_s[0], times_s[-1])
     else:
-        canvas.text(((box.left + box.right) / 2, (box.top + box.bottom) / 2), "no samples", 9, chart.SOFT, anchor="mm")
-    path.write_bytes(canvas.png())
+        row.text(0.5, 0.5, "no samples", color=chart.SOFT, ha="center")
+    path.write_bytes(chart.png(figure))

@@ -4,15 +4,11 @@ import io
 import math
 
 import numpy as np
-import pytest
 from PIL import Image
 
-from controller.config.settings import Config, PlantSettings
 from controller.views.report import chart
-from controller.views.report.chart import Axis
 from controller.views.report.plots import MARKS, PLOTTED, kpis_png, spans
 from controller.views.report.run_record import KpiHistory
-from controller.views.report.run_summary import limit_text
 from metrics.kpi import CATALOGUE
 from state.machine.event import Phase
 
@@ -83,48 +79,3 @@ def test_spans_are_the_states_in_order():
     """Consecutive ticks in one state are one span, which ends at the start of the next."""
     history = KpiHistory([0.0, 1.0, 2.0, 3.0], [Phase.IDLE, Phase.PHASE_I, Phase.PHASE_I, Phase.GOVERNING])
     assert list(spans(history)) == [(Phase.IDLE, 0.0, 1.0), (Phase.PHASE_I, 1.0, 3.0), (Phase.GOVERNING, 3.0, 3.0)]
-
-
-def test_the_font_has_every_character_in_use():
-    """No character of a KPI, unit or label is missing in the font, for any kind of plant, bold or not."""
-    kinds = [CATALOGUE, *(Config(plant=PlantSettings(kind=kind)).catalogue() for kind in ("embedded", "fleet"))]
-    texts = {f"{kpi.name}{kpi.unit}{kpi.meaning}{limit_text(kpi)}" for catalogue in kinds for kpi in catalogue.values()}
-    texts |= {mark.label for mark in MARKS.values()} | {"·λΔσ−≤≥äéßж"}
-    for bold in (False, True):
-        font = chart.font(9.0, bold=bold)
-        missing = bytes(font.getmask("\uffff"))
-        assert [sign for sign in set("".join(texts)) - {" "} if bytes(font.getmask(sign)) == missing] == []
-
-
-def test_a_time_axis_has_round_times():
-    """Unix time has labels at full minutes, hours or days, plant time at round seconds."""
-    start_s = 1_766_200_000.0
-    for span_s, step_s in ((45.0, 5), (86_400.0, 10_800), (7 * 86_400.0, 86_400), (30 * 86_400.0, 4 * 86_400)):
-        ticks = chart.named_times(chart.time_axis(start_s, start_s + span_s, 0, 100))
-        assert 2 <= len(ticks) <= 10
-        assert {tick % step_s for tick in ticks} == {0.0}
-    assert chart.named_times(chart.time_axis(0.0, 45.0, 0, 100)) == [5.0 * step for step in range(10)]
-
-
-@pytest.mark.parametrize(
-    ("low", "high", "intervals", "whole_numbers", "expected"),
-    [
-        (0.0, 570.0, 9, False, ["0", "100", "200", "300", "400", "500"]),
-        (0.891, 0.976, 4, False, ["0.900", "0.925", "0.950", "0.975"]),
-        (0.0, 1.15, 4, True, ["0", "1"]),
-        (0.0, 11.5, 4, True, ["0", "5", "10"]),
-        (-0.5, 0.5, 2, False, ["-0.5", "0.0", "0.5"]),
-    ],
-)
-def test_an_axis_has_round_values(low, high, intervals, whole_numbers, expected):
-    """There are no more than fit, whole numbers if requested, with equally many decimals."""
-    axis = Axis(low, high, 0.0, 100.0)
-    assert axis.labels(axis.ticks(intervals, whole_numbers=whole_numbers)) == expected
-
-
-def test_a_logarithmic_axis_has_powers_of_ten():
-    """Equal ratios are equal distances, and values without a logarithm are at the start."""
-    axis = Axis(0.01, 100.0, 0.0, 100.0, logarithmic=True)
-    assert axis.labels(axis.ticks(4)) == ["0.01", "1", "100"]
-    assert [axis.at(value) for value in (0.0, 0.01, 1.0, 100.0)] == pytest.approx([0.0, 0.0, 50.0, 100.0])
-    assert Axis(0.04, 0.09, 0.0, 100.0, logarithmic=True).ticks(4) == []
