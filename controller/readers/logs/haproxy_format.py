@@ -10,8 +10,21 @@ from controller.readers.logs.patterns import FREE, FREE_NOT_EMPTY, Part, Pattern
 
 _HTTP = "%ci:%cp [%tr] %ft %b/%s %TR/%Tw/%Tc/%Tr/%Ta %ST %B %CC %CS %tsc %ac/%fc/%bc/%sc/%rc %sq/%bq %hr %hs %{+Q}r"
 _TLS = "%[fc_err]/%[ssl_fc_err,hex]/%[ssl_c_err]/%[ssl_c_ca_err]/%[ssl_fc_is_resumed] %[ssl_fc_sni]/%sslv/%sslc"
-_STANDARD_FORMATS = {"HTTP": _HTTP, "HTTPS": f"{_HTTP} {_TLS}"}
-_STANDARD = re.compile(r"\$\{?HAPROXY_(HTTPS?)_LOG_FMT\}?")
+_TCP = "%ci:%cp [%t] %ft %b/%s %Tw/%Tc/%Tt %B %ts %ac/%fc/%bc/%sc/%rc %sq/%bq"
+_STANDARD_FORMATS = {"HTTP": _HTTP, "HTTPS": f"{_HTTP} {_TLS}", "TCP": _TCP}
+_STANDARD = re.compile(r"\$\{?HAPROXY_(HTTPS?|TCP)_LOG_FMT\}?")
+_ENVIRONMENT = re.compile(r"\$\{[^}]*\}|\$\w+")  # a variable, whose value is unknown here
+
+# The tag that has the same value as a sample.
+_TAG_OF_SAMPLE = {
+    "[txn.timer.total]": "Ta",
+    "[txn.timer.user]": "Tu",
+    "[fc.timer.total]": "Tt",
+    "[res.timer.hdr]": "Tr",
+    "[txn.conn_retries]": "rc",
+    "[bytes_out]": "B",
+}
+_DATE_SAMPLE = re.compile(r"\[(request_date|accept_date|date)\b")
 
 _TAG = re.compile(
     r"""%%|%(?:\((?P<key>[^):]*)[^)]*\))?(?:\{(?P<flags>[^}]*)\})?"""
@@ -20,6 +33,8 @@ _TAG = re.compile(
 _WORD = re.compile(r"""(?:\\.|"(?:\\.|[^"\\])*"|'[^']*'|[^\s"'\\#])+|#.*""")  # of the configuration
 _WORD_PIECE = re.compile(r""""((?:\\.|[^"\\])*)"|'([^']*)'|((?:\\.|[^"'\\])+)""")
 _ESCAPE = re.compile(r"""\\(x[\dA-Fa-f]{2}|[ #\\'"$tnr])""")
+
+_WHOLLY_JSON = re.compile(r"%\{[^}]*\+json[^}]*\}o")
 
 _NUMBER = rb"[-+]?\d+"
 _HEXADECIMAL = rb"[\dA-F]+|-"
@@ -54,7 +69,8 @@ _FORWARDED = re.compile(r"(?i)(?:(?:req\.)?f?hdr(?:_ip)?|var)\(.*(?:forwarded|xf
 
 # The tags and samples for each field, the best first.
 _SOURCES = {
-    "start": ("tr", "t", "Ts.%ms", "Ts%ms", "trg", "trl", "T", "Tl", "Ts"),
+    "start": ("tr", "t", "Ts.%ms", "Ts%ms", "trg", "trl", "T", "Tl", "Ts", "request_date", "accept_date"),
+    "time": ("date",),
     "status": ("ST", "[status]", "[txn.status]"),
     "server": ("s", "[srv_name]", "si"),
     "service": ("b", "[be_name]"),
@@ -80,7 +96,7 @@ class _Tag(NamedTuple):
 
     @property
     def escapes_quotes(self) -> bool:
-        return "E" in self.flags or re.search(r",\s*json(?:\(\w*\))?\]$", self.name) is not None
+        return not self.flags.isdisjoint({"E", "json"}) or re.search(r",\s*json(?:\(\w*\))?\]$", self.name) is not None
 
 
 class HAProxyFormat(NamedTuple):
@@ -93,23 +109,27 @@ class HAProxyFormat(NamedTuple):
 def is_haproxy_format(text: str) -> bool:
     """Whether a format is written with HAProxy's tags, and not with variables."""
     text = _STANDARD.sub("%s", text)
-    return _TAG.search(text) is not None and VARIABLE.search(text) is None
+    return len(_TAG.findall(text)) > len(VARIABLE.findall(text))
 
 
 def formats_in(config: Iterable[str]) -> list[str]:
     """The text of each `log-format` in a configuration; the longest first, since it may begin with another."""
-    lines = (_words(line) for line in config if "log-format" in line)
-    texts = dict.fromkeys(tokens[1] for tokens in lines if tokens[1:] and tokens[0] == "log-format")
+    texts: dict[str, None] = {}
+    for line in config:
+        match _words(line) if "format" in line else []:
+            case ["log-format", text, *_] | ["on", "any" | "close", "format", text, *_]:  # the latter in a log-profile
+                texts[text] = None
     return sorted(filter(is_haproxy_format, texts), key=len, reverse=True)
 
 
 @lru_cache(64)
 def parse(text: str) -> HAProxyFormat:
     """Read a format, which may have its keyword, quotes and backslashes as in haproxy.cfg."""
-    tags, literals = _tags(_STANDARD.sub(lambda match: _STANDARD_FORMATS[match[1]], _unquoted(text.strip())))
+    text = _STANDARD.sub(lambda match: _STANDARD_FORMATS[match[1]], _unquoted(text.strip()))
+    tags, literals = _tags(_ENVIRONMENT.sub("%{-Q}[env]", text))
     fields = _fields(tags)
     sources = {field.name: f"%{tags[index].name}" for index, field in fields.items()}
-    if any("json" in tag.flags for tag in tags):
+    if _WHOLLY_JSON.search(text):
         keys = tuple((field, Key(tags[index].key)) for index, field in fields.items() if tags[index].key)
         return HAProxyFormat(JsonLayout(keys), sources)
     for index, tag in enumerate(tags):
@@ -167,7 +187,8 @@ def _tags(text: str) -> tuple[list[_Tag], list[str]]:
         elif match["tag"] == "o":
             common_flags = flags
         else:
-            tags.append(_Tag(match["tag"] or f"[{match['sample']}]", flags, match["key"] or ""))
+            name = match["tag"] or f"[{match['sample']}]"
+            tags.append(_Tag(_TAG_OF_SAMPLE.get(name, name), flags, match["key"] or ""))
             literals.append("")
     literals[-1] += text[position:]
     return tags, literals
@@ -177,12 +198,16 @@ def _fields(tags: Sequence[_Tag]) -> dict[int, Field]:
     """The meaning of the tags that IACE uses, by their indices."""
     index_of: dict[str, int] = {}
     for index, tag in enumerate(tags):
-        if tag.name.startswith("["):
+        if date := _DATE_SAMPLE.match(tag.name):
+            index_of.setdefault(date[1], index)
+        elif tag.name.startswith("["):
             is_forwarded = _FORWARDED.match(tag.name, 1) is not None
             index_of.setdefault("forwarded" if is_forwarded else re.sub(r",\s*json.*\]$", "]", tag.name), index)
         elif "X" not in tag.flags or tag.name in {"ci", "si"} or tag.name.partition(".")[0] not in _IN_HEXADECIMAL:
             index_of.setdefault(tag.name, index)
     sources: dict[str, Sequence[str]] = {**_SOURCES, "forwarded": ("forwarded",)}
+    if not index_of.keys().isdisjoint(_SOURCES["start"]):
+        del sources["time"]
     if "r" in index_of:
         del sources["method"], sources["path"]
     if index_of.keys().isdisjoint({"s", "[srv_name]"}):
@@ -206,9 +231,16 @@ def _kind_of(tag: _Tag) -> str:
 
 def _is_quoted(tag: _Tag) -> bool:
     """Whether HAProxy always puts the tag in a pair of quotes."""
+    if "json" in tag.flags:
+        return _NEVER_QUOTED.get(tag.name) != _NUMBER
     is_hexadecimal = "X" in tag.flags and tag.name in _IN_HEXADECIMAL
     may_be_absent = tag.name in {"hr", "hs", "hrl", "hsl"}
     return "Q" in tag.flags and tag.name not in _NEVER_QUOTED and not is_hexadecimal and not may_be_absent
+
+
+def _date_form(name: str) -> bytes | None:
+    """The expression for a sample of a date, which has the spaces of its pattern; None for any other tag."""
+    return b" ".join([rb"[\w:./+-]+"] * (1 + name.count(" "))) if _DATE_SAMPLE.match(name) else None
 
 
 def _form(tag: _Tag, following: str) -> bytes:
@@ -216,7 +248,7 @@ def _form(tag: _Tag, following: str) -> bytes:
     name = tag.name
     if "X" in tag.flags and name in _IN_HEXADECIMAL:
         return _HEXADECIMAL + b'|""'
-    if form := _NEVER_QUOTED.get(name) or _STRINGS.get(name):
+    if form := _NEVER_QUOTED.get(name) or _STRINGS.get(name) or _date_form(name):
         return form
     if name in {"hr", "hs"}:
         return b'"%b"|' % _CAPTURES if "Q" in tag.flags else _CAPTURES + b"|"

@@ -51,6 +51,17 @@ def read(lines, log_format=""):
         (f"'{SHORT}'", SHORT_LINE),
         ("%{+Q}o %r %{-Q}b %s %hr %hs %ST %Tr %tr", f'{REQUEST} shop "web1" 500 31 {DATE}'),
         ("%Ts.%ms;%r;%b;%s;%ST;%Ta;5%%", "1796284800.250;GET /cart?a;b HTTP/1.1;shop;web1;500;31;5%"),
+        (f"${{SITE}} {SHORT}", f"paris {SHORT_LINE}"),
+        ("%tr %b %s %ST %Tr %{+json}r", f"{DATE} shop web1 500 31 {REQUEST}"),
+        (SHORT.replace("%Tr", "%[txn.timer.total]"), SHORT_LINE),
+        (
+            SHORT.replace("%tr", '%[request_date(ms),ms_utime("%F %T.%3N")]'),
+            SHORT_LINE.replace(DATE, "2026-12-03 08:00:00.250"),
+        ),
+        (
+            "${HAPROXY_TCP_LOG_FMT} %ST %{+Q}r",
+            f"10.0.0.1:40000 [{DATE}] web shop/web1 0/0/31 512 -- 1/1/0/0/0 0/0 500 {REQUEST}",
+        ),
         ("${HAPROXY_HTTP_LOG_FMT} %[var(txn.a),lower]", f"{HTTP_LINE} {{a|b}} {REQUEST} any text"),
         (
             "%{+json}o %(a)tr %(b)b %(c)s %(d)ST %(e)Tr %(f)r",
@@ -125,6 +136,10 @@ def test_a_format_without_a_needed_field_is_refused(log_format, remedy):
     """The remedy is in HAProxy's words."""
     with pytest.raises(BadDataError, match=remedy):
         read([], log_format)
+
+
+def test_the_format_of_a_log_profile_is_found():
+    assert formats_in(["log-profile all", f'  on any format "{SHORT}"', '  on accept format "%ci %ft"']) == [SHORT]
 
 
 def test_the_formats_of_a_configuration_are_found():
