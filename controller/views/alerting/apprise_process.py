@@ -22,7 +22,7 @@ import sys
 from dataclasses import asdict, dataclass, field, replace
 from http import HTTPStatus
 from typing import TYPE_CHECKING, Any, NoReturn
-from urllib.parse import quote, urlsplit
+from urllib.parse import parse_qs, quote, urlsplit
 
 from controller.runtime.endpoint import proxy_for
 from metrics.tls_trust import accept_old_authorities
@@ -38,6 +38,8 @@ _KINDS = {"critical": "failure", "warning": "warning", "info": "info", "resolved
 # Apprise's names of the services that show text as it is and mention nobody, so that names need no change.
 _LITERAL = ("NotifyEmail", "NotifyNtfy", "NotifyPagerDuty", "NotifyJSON", "NotifyXML", "NotifyForm")
 _MARKDOWN = ("NotifyMattermost", "NotifyDiscord")  # they format a text that Apprise sends as plain
+_PRIORITIES = {"critical": 1, "warning": 3, "info": 5}  # at Opsgenie and Jira
+_SPLUNK_MAX = 20_480  # characters that it takes; Apprise assumes 400
 _BLOCK = "```\n{}\n```"
 _SHORT_MESSAGE_MAX = 500  # a service with a lower limit, such as SMS, gets the beginning of a text
 
@@ -201,8 +203,11 @@ def _page_at_opsgenie(service: Any, request: Request) -> bool:  # noqa: ANN401 -
     service.details = {"host": socket.gethostname(), **service.details}
     # With a request for each responder, all but the first would be dropped as duplicates of its alias.
     service.batch_size = service.default_batch_size
+    has_priority = "priority" in parse_qs(urlsplit(request.url).query)
     for incident_id, event in _incidents(request, service.alias):
         service.alias = incident_id
+        if not has_priority:  # Apprise would send P3 for an outage and for a routine drain alike
+            service.priority = _PRIORITIES.get(event.severity)
         if not (_close_alert if event.severity == "resolved" else _send)(service, event):
             return False
     return True
@@ -231,6 +236,7 @@ def _close_alert(service: Any, request: Request) -> bool:  # noqa: ANN401 - as a
 
 def _page_at_splunk(service: Any, request: Request) -> bool:  # noqa: ANN401 - Apprise's class
     service.request_rate_per_sec = 0
+    service.body_maxlen = _SPLUNK_MAX
     opening_action = service.action
     for incident_id, event in _incidents(request, service.entity_id):
         service.entity_id = incident_id

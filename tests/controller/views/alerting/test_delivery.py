@@ -12,7 +12,7 @@ from email.utils import formatdate
 
 import pytest
 from message_servers import PAGER_KEY, MailServer, Pagers, Services, make_certificate
-from problem_stage import Scripted, of_server
+from problem_stage import Scripted, of_server, of_service
 
 from controller import cli
 from controller.config import loader
@@ -356,6 +356,16 @@ def pagers(services, monkeypatch):
 
 def open_servers(pagers):
     return sorted(re.search(r"\w+/web-\d", text)[0] for text in pagers.open.values())
+
+
+@pytest.mark.parametrize("url", [PAGERS["opsgenie"], PAGERS["jira"], f"{PAGERS['jira']}?priority=2"])
+@pytest.mark.usefixtures("pagers")
+def test_a_pager_sees_the_severity(services, url):
+    """An outage is P1 and a routine drain P3, unless the URL has a priority."""
+    for condition in (of_service("shop", "IaceOutage"), of_server("shop/web-1")):
+        Scripted(lambda: settings(url=url), conditions=[condition]).update(1000, 1100)
+    priorities = [request.body["priority"] for request in services.requests]
+    assert priorities == (["P2", "P2"] if "priority" in url else ["P1", "P3"])
 
 
 @EVERY_PAGER
