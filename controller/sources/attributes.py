@@ -77,7 +77,7 @@ class LabelAttributes:
         names, window_s = list(dict.fromkeys(names)), scrape.survey.scraped[-1].windows_s[-1]
         measured, described, *of_hosts = moment.ask(
             promql.label_sets(signal.measure, window_s, names),
-            f"count by ({','.join(names)}) ({_INFO.where('job', '=~', jobs)})",
+            f"count by ({promql.label_list(names)}) ({_INFO.where('job', '=~', jobs)})",
             *(
                 promql.label_sets(promql.parse_selector(metric), LOOK_S, ("instance", label))
                 for metric, label in _OF_HOSTS.values()

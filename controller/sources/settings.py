@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from metrics.observation import ServiceNaming
 
 _Kind = TypeVar("_Kind", bound=Source)
-_LABEL = re.compile(r"[a-zA-Z_][a-zA-Z0-9_]*")
+_LABEL = re.compile(r"[a-zA-Z_][a-zA-Z0-9_.]*")
 # Labels that usually name a service, so that `fleet.group` with one of them separates services.
 _SERVICE_LABELS = frozenset(
     {"service", "service_name", "exported_service", "app", "application", "backend", "proxy", "upstream", "job"}
@@ -171,7 +171,7 @@ def fleet_problems(fleet: FleetSettings, *, needs_signal: bool) -> Iterator[tupl
         if wrong:
             yield (
                 f"fleet.{key}",
-                f"{wrong[0]!r} is not a label name: expected letters, digits and _, not beginning with a digit",
+                f"{wrong[0]!r} is not a label name: expected letters, digits, dots and _, not beginning with a digit",
             )
         elif len(set(labels)) < len(labels):
             yield f"fleet.{key}", "contains a label twice"

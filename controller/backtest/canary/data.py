@@ -38,7 +38,7 @@ from controller.backtest.recorded_signals import (
 )
 from controller.balancers.kind import Actuator, Member, ServerCounters
 from controller.readers.prometheus.prometheus_client import NODE_LABELS, Prometheus, Span
-from controller.readers.prometheus.promql import Selector, label_sets, one_of
+from controller.readers.prometheus.promql import Selector, label_list, label_sets, one_of
 from controller.readers.prometheus.request_labels import (
     ISTIO_GRPC_LABEL,
     METHOD_LABELS,
@@ -352,7 +352,7 @@ class PrometheusSource:
                 usual_names = {counter.of.name: "requests_total", counter.bad.name: "errors_total"}
             selecting = ["job", label] if label.isidentifier() else ["job"]
             by_server = dict.fromkeys((*nodes, *SERVICE_LABELS, *selecting))
-            queries = [f"sum by ({','.join([*by_server, *parts])}) ({selector})" for selector, parts in selectors]
+            queries = [f"sum by ({label_list([*by_server, *parts])}) ({selector})" for selector, parts in selectors]
             tables = self._prometheus.ask(queries, span, time.monotonic() + QUERY_S)
             for (selector, parts), table in zip(selectors, tables, strict=True):
                 for series_labels, values in zip(table.labels, table.values.T, strict=True):

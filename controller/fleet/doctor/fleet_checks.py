@@ -136,7 +136,7 @@ def _require_all_jobs(doctor: Doctor) -> None:
     """Check that the selectors leave out no server just because another job scrapes it, such as another PodMonitor."""
     signal = doctor.survey.signals[0]
     matchers = tuple(matcher for matcher in signal.measure.matchers if matcher.label != "job")
-    if not doctor.members or not signal.measure.has_name or matchers == signal.measure.matchers:
+    if not doctor.members or not signal.measure.name or matchers == signal.measure.matchers:
         return
     label_sets = doctor.label_sets(replace(signal.measure, matchers=matchers), ("job", *signal.node))
     series, servers = NodeIndex(doctor.members).pairs([node_text(labels, signal.node) for labels in label_sets])

@@ -25,12 +25,12 @@ _ADDED = "IACE adds rates, sums and windows itself"
 class Matcher:
     """A condition on one label."""
 
-    label: str  # its name, quoted if PromQL requires that
-    operator: str  # "=", "!=", "=~" or "!~"; "" for a metric's name in quotes, which has no value
-    value: str  # the quoted text as the user wrote it; "" without an operator
+    label: str
+    operator: str  # "=", "!=", "=~" or "!~"
+    value: str  # the quoted text as the user wrote it
 
     def __str__(self) -> str:
-        return f"{self.label}{self.operator}{self.value}"
+        return f"{label_list([self.label])}{self.operator}{self.value}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,27 +47,19 @@ class Selector:
     matchers: tuple[Matcher, ...]  # all of them have to hold
 
     def __str__(self) -> str:
-        return f"{self.name}{{{','.join(map(str, self.matchers))}}}" if self.matchers else self.name
+        conditions = list(map(str, self.matchers))
+        if not _NAME.fullmatch(self.name) or self.name != self.name.strip():  # such as OpenTelemetry's, with dots
+            return f"{{{','.join([quoted(self.name), *conditions])}}}"
+        return f"{self.name}{{{','.join(conditions)}}}" if conditions else self.name
 
     @property
     def labels(self) -> frozenset[str]:
         """The labels that its matchers test."""
-        return frozenset(matcher.label for matcher in self.matchers if matcher.operator)
-
-    @property
-    def has_name(self) -> bool:
-        """Whether it contains the name of a metric."""
-        return bool(self.name) or any(not matcher.operator for matcher in self.matchers)
+        return frozenset(matcher.label for matcher in self.matchers)
 
     def suffixed(self, suffix: str) -> Selector:
         """Copy the selector with `suffix` appended to the metric's name."""
-        if self.name:
-            return replace(self, name=self.name + suffix)
-        quoted = (
-            matcher if matcher.operator else Matcher(f"{matcher.label[:-1]}{suffix}{matcher.label[-1]}", "", "")
-            for matcher in self.matchers
-        )
-        return replace(self, matchers=tuple(quoted))
+        return replace(self, name=self.name + suffix)
 
     def where(self, label: str, operator: str, text: str) -> Selector:
         """Copy the selector with one more condition; `text` is quoted here."""
@@ -80,6 +72,17 @@ def quoted(text: str) -> str:
     return f'"{escaped}"'
 
 
+def label_list(labels: Iterable[str]) -> str:
+    """Labels as in `by (...)`. Prometheus 3 takes any name in quotes, such as OpenTelemetry's with dots."""
+    return ",".join(label if re.fullmatch(_LABEL, label) else quoted(label) for label in labels)
+
+
+def _unquoted(name: str) -> str:
+    if name.startswith(("'", '"')):
+        return re.sub(r"\\(.)", r"\1", name[1:-1])
+    return name.strip("`")
+
+
 def parse_selector(text: str) -> Selector:
     """Parse exactly one selector; the `ValueError` for any other text says what to write."""
     head = _NAME.match(text)
@@ -88,9 +91,12 @@ def parse_selector(text: str) -> Selector:
     if text[at : at + 1] == "{":
         at += 1
         while match := _MATCHER.match(text, at):
-            if not match[2] and match[1][0] not in "\"'`":
-                break  # a label without a condition
-            matchers.append(Matcher(match[1], match[2] or "", match[3] or ""))
+            if match[2]:
+                matchers.append(Matcher(_unquoted(match[1]), match[2], match[3]))
+            elif match[1][0] in "\"'`" and not name:
+                name = _unquoted(match[1])
+            else:
+                break  # a label without a condition, or a second name
             at = match.end()
             if text[at : at + 1] != ",":
                 break
@@ -142,7 +148,7 @@ def shares_above(
 ) -> str:
     """The increase of some counters by the labels in `kind`, as a share of the node's `total`; only larger ones."""
     selected = increase_if_any(parts[0], window_s, (*node, *kind), parts[1:])
-    return f"{selected} / on ({','.join(node)}) group_left () {increase(total, window_s, node)} > {share:g}"
+    return f"{selected} / on ({label_list(node)}) group_left () {increase(total, window_s, node)} > {share:g}"
 
 
 def increase_up_to(buckets: Selector, bounds: Iterable[str], window_s: float, node: Sequence[str]) -> str:
@@ -177,8 +183,8 @@ def current_by_route(selector: Selector, window_s: float, labels: Sequence[str],
     A node counts by its worst route, compared with the median of that route. So a node is no worse than others because
     it alone has just had requests on a slow route. All values are raised by the usual one.
     """
-    values, routes = _numbers(selector, window_s), ",".join(route)
-    usual = f"scalar(quantile(0.5, max by ({','.join(labels)}) ({values})))"
+    values, routes = _numbers(selector, window_s), label_list(route)
+    usual = f"scalar(quantile(0.5, max by ({label_list(labels)}) ({values})))"
     median = f"quantile by ({routes}) (0.5, {values})"
     return _sum(labels, f"({values}) - on ({routes}) group_left () {median} + {usual}", "max")
 
@@ -192,7 +198,7 @@ def mean(time: Selector, work: Selector, window_s: float, labels: Sequence[str],
     means = f"{spent} / ({done} > 0)"
     if not route:
         return means
-    routes = ",".join(route)
+    routes = label_list(route)
     expected = _sum(labels, f"{done} * on ({routes}) group_left () quantile by ({routes}) (0.5, {means})")
     return f"{_sum(labels, spent)} / ({expected} > 0) * scalar(quantile(0.5, {means}))"
 
@@ -248,7 +254,7 @@ def of_targets(selector: Selector, targets: Iterable[Mapping[str, str]]) -> Sele
 
 
 def _sum(labels: Sequence[str], inner: str, how: str = "sum") -> str:
-    return f"{how} by ({','.join(labels)}) ({inner})"
+    return f"{how} by ({label_list(labels)}) ({inner})"
 
 
 def _duration(seconds: float) -> str:

@@ -519,7 +519,7 @@ def _read_tails(signal: Slow, services: ServiceLookup, moment: Moment) -> Mappin
     labels = services.series_labels(signal)
     buckets = promql.increase(signal.buckets, READ_EVERY_S, tuple(dict.fromkeys((*signal.node, *labels, "le"))))
     by_node = f"histogram_quantile({USUAL_SHARE}, {buckets}) > 0"  # without idle nodes, which have NaN
-    (table,) = moment.ask(f"quantile by ({','.join(labels)}) ({BEST_QUARTER}, {by_node})")
+    (table,) = moment.ask(f"quantile by ({promql.label_list(labels)}) ({BEST_QUARTER}, {by_node})")
     tails: dict[str, list[float]] = {}
     for column, service in services.of_series(table.labels, signal):
         tails.setdefault(service, []).append(float(table.values[0, column]))

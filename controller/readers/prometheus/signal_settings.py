@@ -106,7 +106,7 @@ def selector_problems(key: str, text: str, *, is_histogram: bool = False) -> Ite
     except ValueError as error:
         yield key, str(error)
         return
-    if is_histogram and not selector.has_name:
+    if is_histogram and not selector.name:
         yield key, 'must begin with the histogram\'s name, such as http_request_duration_seconds{job="shop"}'
     for part in ("_bucket", "_count", "_sum") if is_histogram else ():
         if selector.name.endswith(part):

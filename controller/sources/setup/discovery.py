@@ -25,7 +25,7 @@ from controller.readers.prometheus.prometheus_client import (
     Prometheus,
     scrape_interval_s,
 )
-from controller.readers.prometheus.promql import Selector, of_targets, parse_selector
+from controller.readers.prometheus.promql import Selector, label_list, of_targets, parse_selector
 from controller.readers.prometheus.request_labels import (
     FAILED_WORD,
     GRPC_ERROR_NUMBERS,
@@ -40,7 +40,6 @@ from controller.readers.prometheus.signal_settings import SignalKind
 from controller.sources.setup.survey import EXAMPLES
 
 JOB_S = 30.0  # for all queries about one metric of one job, s
-_PLAIN_LABEL = re.compile(r"[a-zA-Z_][a-zA-Z0-9_]*")  # others cannot be named in the configuration
 _NO_TRAIT = frozenset({"__name__", "instance", "le", "quantile"})
 _MINUTE_S = 60.0
 ANY_SERIES = Selector("", ())
@@ -209,7 +208,10 @@ def traits(metric: Counted, moment: Moment) -> Mapping[str, Mapping[str, str]]:
     candidates = [label for label in metric.labels if label not in _NO_TRAIT | status | {metric.node}]
     node = metric.node
     value_counts = moment.ask(
-        *(f"max(count by ({node}) (count by ({node},{label}) ({metric.of})))" for label in candidates)
+        *(
+            f"max(count by ({label_list([node])}) (count by ({label_list([node, label])}) ({metric.of})))"
+            for label in candidates
+        )
     )
     constant = [
         label
@@ -218,7 +220,7 @@ def traits(metric: Counted, moment: Moment) -> Mapping[str, Mapping[str, str]]:
     ]
     if not constant:
         return {}
-    (table,) = moment.ask(f"count by ({','.join((node, *constant))}) ({metric.of})")
+    (table,) = moment.ask(f"count by ({label_list((node, *constant))}) ({metric.of})")
     return {label: {series.get(node, ""): series.get(label, "") for series in table.labels} for label in constant}
 
 
@@ -237,11 +239,12 @@ def _counted(
     metric: RequestMetric, job: str, moment: Moment, pods: AbstractSet[str], exported: AbstractSet[str]
 ) -> Iterator[Counted]:
     """Yield the requests that a job counts with one of its `exported` metrics; for a balancer, of each backend."""
-    requests = like(metric.counter + metric.where, ANY_SERIES.where("job", "=", job))
+    of_job = ANY_SERIES.where("job", "=", job)
+    requests = replace(like(metric.where, of_job) if metric.where else of_job, name=metric.counter)
     (examples,) = moment.ask(f"topk({EXAMPLES}, {requests})")
     if not examples.labels:
         return
-    labels = tuple(sorted(label for label in examples.labels[0] if _PLAIN_LABEL.fullmatch(label)))
+    labels = tuple(sorted(examples.labels[0]))
     node_labels = metric.node or NODE_LABELS
     if pods and metric.whose is not ServerKind.SERVERS:
         pod_labels = (label for label in NAMESPACE_OF if label in labels)
@@ -266,9 +269,15 @@ def _counted(
         }
     )
     if grpc is not None and grpc != status:
-        failed = Selector(metric.counter, ()).where(grpc.label, grpc.operator, grpc.text)
+        calls = Selector(metric.counter, ())
+        failed = calls.where(grpc.label, grpc.operator, grpc.text)
         why = "Failed gRPC calls, which have a successful HTTP status."
-        signals["grpc_errors"] = {"name": "grpc_errors", "why": why, "bad": str(failed), "of": metric.counter}
+        signals["grpc_errors"] = {
+            "name": "grpc_errors",
+            "why": why,
+            "bad": str(failed),
+            "of": str(calls),
+        }
     for backend in _values(moment, requests, metric.backend) if metric.backend else (None,):
         selector = requests if backend is None else requests.where(metric.backend, "=", backend)
         bad = None if status is None else selector.where(status.label, status.operator, status.text)
@@ -308,7 +317,7 @@ def _mean_s(requests: Selector, metric: RequestMetric, node: str, moment: Moment
 
 def _values(moment: Moment, requests: Selector, label: str) -> tuple[str, ...]:
     """The values of a label."""
-    (table,) = moment.ask(f"count by ({label}) ({requests})")
+    (table,) = moment.ask(f"count by ({label_list([label])}) ({requests})")
     return tuple(sorted(value for series in table.labels for value in series.values()))
 
 
@@ -316,6 +325,6 @@ def _requests(selector: Selector, node: str, interval_s: float, moment: Moment) 
     """The requests a minute of each node, averaged over the longest window in which nodes are compared."""
     window_s = promql.windows_s(interval_s)[-1]
     requests = promql.increase(selector, window_s, (node,))
-    (table,) = moment.ask(f"{requests} or 0 * count by ({node}) ({selector})")
+    (table,) = moment.ask(f"{requests} or 0 * count by ({label_list([node])}) ({selector})")
     rates = (np.nan_to_num(table.values[0]) / (window_s / _MINUTE_S)).tolist()
     return dict(sorted(zip((labels.get(node, "") for labels in table.labels), rates, strict=True)))

@@ -416,7 +416,7 @@ def with_routes(signals: Sequence[Signal], moment: Moment) -> list[Signal]:
             by_signal[signal.name] = tuple(dict.fromkeys((*by_signal[signal.name], *varying)))
     with_labels = [signal for signal in signals if by_signal[signal.name]]
     route_counts = moment.ask(
-        *(f"count(count by ({','.join(by_signal[signal.name])}) ({signal.measure}))" for signal in with_labels)
+        *(f"count(count by ({promql.label_list(by_signal[signal.name])}) ({signal.measure}))" for signal in with_labels)
     )
     for signal, table in zip(with_labels, route_counts, strict=True):
         if not table.values.size or not table.values[0, 0] <= ROUTES_MAX:

@@ -138,7 +138,7 @@ HAPROXY = 'kind = "haproxy"\nsockets = ["/run/haproxy/admin.sock"]\nbackend = "s
 # A text above, what replaces it, and the only problem that this causes.
 INVALID = """
 url = "http://127.0.0.1:9090" | | plant.url: is needed with plant.kind = "fleet", e.g. http://127.0.0.1
-"proxy"] | "a.b"] | fleet.group: 'a.b' is not a label name
+"proxy"] | "a b"] | fleet.group: 'a b' is not a label name
 "proxy"] | "proxy", "proxy"] | fleet.group: contains a label twice
 "proxy"] | 1] | fleet.group.0: should be a valid string, not 1
 group = | groups = | fleet.groups: unknown key; did you mean group?
