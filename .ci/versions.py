@@ -32,6 +32,7 @@ TESTS = (
     "tests/controller/views/api/test_api_server.py",
     "tests/controller/backtest/rules/test_rule_files.py",
     "tests/controller/commands/test_run_again.py",
+    "tests/controller/commands/agents",
     "tests/controller/config",
     "tests/controller/loop/test_standby.py",
     "tests/controller/runtime",

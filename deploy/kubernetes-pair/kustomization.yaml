@@ -16,6 +16,7 @@ patches:
         value:
           - {name: IACE_JOURNAL__URL, value: host=postgresql dbname=iace user=iace}
           - {name: IACE_JOURNAL__NAME, value: shop} # of the governed pods: others may use the same database
+          - {name: IACE_STORE__SIZE_MAX_MIB, value: "1200"} # the kubelet evicts a pod whose emptyDir is over its limit
           - {name: PGPASSFILE, value: /run/secrets/iace-journal/pgpass}
       - op: add
         path: /spec/template/spec/containers/0/volumeMounts/3

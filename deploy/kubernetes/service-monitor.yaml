@@ -6,6 +6,8 @@ apiVersion: monitoring.coreos.com/v1
 kind: ServiceMonitor
 metadata:
   name: iace
+  labels:
+    release: kube-prometheus-stack # that chart selects only monitors with the name of its own release
 spec:
   selector:
     matchLabels:
