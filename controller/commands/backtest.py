@@ -300,7 +300,7 @@ def _against_rules(
     if options.html is not None:
         page = "the page is missing"
         with optional_output(options.html):
-            preface = log_section(report) if "log" in report else ""
+            preface = log_section(report) if "log" in report else None
             write_file(options.html, rules_html(comparison, recording["source"], preface).encode(), "--html")
             page = str(options.html)
     last_line = f"Timelines, settings and their risks: {page}. Every ejection: add --format json."

@@ -16,6 +16,7 @@ from controller.replay.outcome import Outcome
 from controller.replay.shadow_governor import NO_DATA, OutPeriod, periods_out
 from controller.runtime.terminal import terminal_width
 from controller.views.report.event_text import because, named, times, visible
+from controller.views.report.rules_page import Preface
 from metrics.fleet.detector.hypotheses import HYPOTHESES, SLOW_TIMES
 from metrics.fleet.detector.scores import SUSPECT_NATS
 from metrics.fleet.model import nats_between
@@ -52,13 +53,11 @@ def log_text(document: Backtest) -> str:
     return "\n".join(lines) + "\n"
 
 
-def log_section(document: Results) -> str:
+def log_section(document: Results) -> Preface:
     """The same answer, table and proof as a part of a page."""
     findings, (lead, *further_lines) = document["log"]["findings"], answer_lines(document)
     rows, lines = server_rows(document, SERVERS_ON_PAGE), findings[0]["lines"] if findings else []
-    from controller.views.report.rules_page import preface_html  # noqa: PLC0415 - only --html needs it
-
-    return preface_html(lead, [*further_lines, *_notes(document)], rows, lines)
+    return Preface(lead, [*further_lines, *_notes(document)], rows, lines)
 
 
 def answer_lines(document: Results) -> Iterator[str]:

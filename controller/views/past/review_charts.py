@@ -8,27 +8,25 @@ import numpy as np
 
 from controller.views.past.review import Disturbance, Incident, Review, instant_of
 from controller.views.past.service_counts import Course, StoredCounts
-from controller.views.report.page import LABELS_PX, PLOT_PX, Span, html_text, lanes_svg, shortened
+from controller.views.report.page import CHART_PX, LABELS_PX, PLOT_PX, Chart, Span, Timeline, timeline_of
 from controller.views.report.terms import PARAMETER_SYMBOLS
 from metrics.kpi import EVERY_KPI, KPI_LABELS
 from metrics.number_text import percent, quantity
 from metrics.observation import Floats
 from metrics.store.rollups import NS_PER_S, Sample
 
-CHART_PX = 52
-GAP_PX = 8
 SERVERS_DRAWN = 12
 SHARE_TOP_MIN = 0.05  # a chart's scale reaches this share, so that a few errors look small
 
 
-def timeline_svg(
+def service_timeline(
     review: Review,
     span: Span,
     course: Course | None,
     incidents: Iterable[Incident],
     disturbances: Sequence[Disturbance],
-) -> str:
-    """The picture of a span of Unix time; "" if there is nothing to draw."""
+) -> Timeline | None:
+    """The picture of a span of Unix time; None if there is nothing to draw."""
     lanes: defaultdict[str, defaultdict[str, list[Span]]] = defaultdict(lambda: defaultdict(list))
     for incident in incidents:
         label = incident.server if incident.server in lanes or len(lanes) < SERVERS_DRAWN else "other servers"
@@ -42,44 +40,33 @@ def timeline_svg(
     if gaps := [gap for gap in review.gaps if gap[1] > span[0] and gap[0] < span[1]]:
         lanes["nothing recorded "]["gap"] = gaps
     charts = [] if course is None else _charts(course, span)
-    if not charts and not lanes:
-        return ""
-    return lanes_svg(lanes, *span, "".join(charts), len(charts) * (CHART_PX + GAP_PX))
+    return timeline_of(lanes, span, charts) if charts or lanes else None
 
 
-def kpis_svg(review: Review, counts: StoredCounts) -> str:
-    """The judged KPIs and the changed parameters over plant time, above the isolations; "" if none is stored."""
+def kpi_timeline(review: Review, counts: StoredCounts) -> Timeline | None:
+    """The judged KPIs and the changed parameters over plant time, above the isolations; None if none is stored."""
     span = (0.0 if review.is_simulated else review.start.plant_s, review.recorded_until.plant_s)
-    charts: list[str] = []
+    charts = []
     for series, samples in counts.curves(*span, PLOT_PX // 2).items():
         kind, _, name = series.partition(".")
         values = [sample.value for sample in samples]
         is_judged = kind == "parameter" or name not in EVERY_KPI or EVERY_KPI[name].limit is not None
         if is_judged and values and not math.isclose(min(values), max(values)):
             label = (KPI_LABELS if kind == "kpi" else PARAMETER_SYMBOLS).get(name, name)
-            charts.append(_curve(label, samples, span, len(charts) * (CHART_PX + GAP_PX)))
+            charts.append(_curve(label, samples, span))
     lanes: defaultdict[str, dict[str, list[Span]]] = defaultdict(lambda: {"out": []})
     for isolation in (isolation for incident in review.incidents[:SERVERS_DRAWN] for isolation in incident.isolations):
         lanes[isolation.node]["out"].append((isolation.steps[0].intended_at_s, isolation.ended_at_s or span[1]))
-    return lanes_svg(lanes, *span, "".join(charts), len(charts) * (CHART_PX + GAP_PX)) if charts else ""
+    return timeline_of(lanes, span, charts) if charts else None
 
 
-def _curve(label: str, samples: Sequence[Sample], span: Span, y: int) -> str:
+def _curve(label: str, samples: Sequence[Sample], span: Span) -> Chart:
     times_ns, values = np.array([(sample.at_ns, sample.value) for sample in samples]).T
     low, high = values.min(), values.max()
     xs = np.interp(times_ns / NS_PER_S, span, (LABELS_PX, LABELS_PX + PLOT_PX))
-    ys = np.interp(values, (low, high), (y + CHART_PX - 2, y + 2))
+    ys = np.interp(values, (low, high), (CHART_PX - 2, 2))
     points = " ".join(f"{x:.0f},{height:.0f}" for x, height in zip(xs, ys, strict=True))
-    return _frame(label, f"{low:.3g} to {high:.3g}", y) + f'<polyline class="curve" points="{points}"/>'
-
-
-def _frame(label: str, scale: str, y: int) -> str:
-    """The background of a chart, with its label and its scale on the left."""
-    return (
-        f'<text x="{LABELS_PX - 8}" y="{y + 22}" text-anchor="end">{html_text(shortened(label))}</text>'
-        f'<text class="scale" x="{LABELS_PX - 8}" y="{y + 39}" text-anchor="end">{scale}</text>'
-        f'<rect class="lane" x="{LABELS_PX}" y="{y}" width="{PLOT_PX}" height="{CHART_PX}"/>'
-    )
+    return Chart(label, f"{low:.3g} to {high:.3g}", "curve", f"M{points}")
 
 
 def milliseconds(seconds: float) -> str:
@@ -100,23 +87,22 @@ def _bad_spans(review: Review, incident: Incident) -> list[Span]:
     return spans
 
 
-def _charts(course: Course, span: Span) -> list[str]:
+def _charts(course: Course, span: Span) -> list[Chart]:
     counted_label = "failed requests" if course.sees_users else "errors at servers"
     rows = [("reported errors" if course.requests is None else counted_label, "failed", course.failed, True)]
     if course.requests is None:
         rows.append(("slow requests", "slow", course.slowness, True))
     else:
         rows.append(("mean duration", "slow", course.slowness, False))
-    charts: list[str] = []
+    charts = []
     for label, kind, values, is_share in rows:
         columns = _by_pixel(course, values, span)
         if np.isnan(columns).all():
             continue
         peak = float(np.nanmax(columns))
         top = max(peak, SHARE_TOP_MIN) if is_share else max(peak, 0.001)
-        y = len(charts) * (CHART_PX + GAP_PX)
         scale = f"peak {percent(peak) if is_share else milliseconds(peak)}"
-        charts.append(f'{_frame(label, scale, y)}<path class="{kind}" d="{_area(columns / top, y)}"/>')
+        charts.append(Chart(label, scale, kind, _area(columns / top)))
     return charts
 
 
@@ -135,10 +121,9 @@ def _by_pixel(course: Course, values: Floats, span: Span) -> Floats:
     return columns
 
 
-def _area(heights: Floats, y: int) -> str:
+def _area(heights: Floats) -> str:
     """The SVG path of columns from 0 to 1; a zero is a thin line, so that it differs from no data."""
     pixels = np.where(np.isnan(heights), 0, 1 + np.rint(np.nan_to_num(heights) * (CHART_PX - 1))).astype(np.intp)
     changes = np.flatnonzero(np.diff(pixels, prepend=-1)).tolist()
-    bottom = y + CHART_PX
-    outline = "".join(f"H{LABELS_PX + x}V{bottom - pixels[x]}" for x in changes)
-    return f"M{LABELS_PX} {bottom}{outline}H{LABELS_PX + PLOT_PX}V{bottom}z"
+    outline = "".join(f"H{LABELS_PX + x}V{CHART_PX - pixels[x]}" for x in changes)
+    return f"M{LABELS_PX} {CHART_PX}{outline}H{LABELS_PX + PLOT_PX}V{CHART_PX}z"

@@ -1,6 +1,6 @@
 """Formats a `Review` as the page of `iace report --html`."""
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import NamedTuple
 
 import numpy as np
@@ -10,10 +10,10 @@ from controller.views.past.events import PastEvent
 from controller.views.past.explanation import finding_rows
 from controller.views.past.repairs import repair_outcome, repair_sentences
 from controller.views.past.review import Disturbance, Incident, Review, instant_of
-from controller.views.past.review_charts import kpis_svg, milliseconds, timeline_svg
+from controller.views.past.review_charts import kpi_timeline, milliseconds, service_timeline
 from controller.views.past.service_counts import Course, Instant, Served, StoredCounts
 from controller.views.report.event_text import TRIALS, by_hand, named, texts, times, vocabulary
-from controller.views.report.page import Rows, elements, filled, html_text, table
+from controller.views.report.page import Rows, Timeline, rendered
 from controller.views.report.problem_history import problems_text
 from controller.views.report.request_totals import range_text, spared_range, totals_fields, totals_notes, totals_rows
 from metrics.findings import Finding
@@ -42,29 +42,43 @@ class Window(NamedTuple):
     at_worst: bool = False
 
 
+class Entry(NamedTuple):
+    """A row of the summary."""
+
+    number: int
+    title: str
+    cells: list[str]
+    has_section: bool
+
+
 def review_html(review: Review, counts: StoredCounts, source: str) -> str:
     """The page; `source` names the records."""
-    items: list[Incident | Disturbance] = sorted(
-        [*review.incidents, *review.disturbances], key=lambda problem: problem.start
-    )
-    sections = [
-        _section(review, counts, problem, number)
-        for number, problem in enumerate(items, start=1)
-        if number > len(items) - DETAILS_MAX
-    ]
-    others = [past for past in review.other_events if past.event.kind not in TRIALS]
-    return filled(
+    items: list[Incident | Disturbance] = [*review.incidents, *review.disturbances]
+    numbered = list(enumerate(sorted(items, key=lambda problem: problem.start), start=1))
+    entries = {
+        id(problem): _entry(review, problem, number, has_section=number > len(items) - DETAILS_MAX)
+        for number, problem in numbered
+    }
+    repeated = {id(problem) for repetition in review.repetitions for problem in repetition.items}
+    totals = [period_totals(review, counts)]
+    services = _services(review)
+    return rendered(
         "review_page.html",
-        source=html_text(f"{source}, {date_time(review.start.unix_s)} to {date_time(review.end.unix_s)}"),
-        headline=html_text(headline(review)),
-        totals=_totals_html(period_totals(review, counts)),
-        caveats=elements("p", _caveats(review, counts)),
-        summary=_summary(review, items),
-        cluster=_cluster(review, counts),
-        problems=_problems(review),
-        overview="\n".join(_overview(review)),
-        sections="\n".join(sections),
-        other_events=_event_list(others) or "<p>There are none.</p>",
+        source=f"{source}, {date_time(review.start.unix_s)} to {date_time(review.end.unix_s)}",
+        headline=headline(review),
+        totals=totals_rows(totals),
+        totals_note=" ".join(totals_notes(totals)),
+        caveats=list(_caveats(review, counts)),
+        repeated=[(text, [entries[id(problem)] for problem in members]) for text, members in review.repetitions],
+        single=[entry for key, entry in entries.items() if key not in repeated],
+        has_more=len(items) > DETAILS_MAX,
+        trials=_event_rows(_trial_events(review)),
+        kpis=None if review.system == "fleet" else kpi_timeline(review, counts),
+        overview=[_overview(review, service) for service in services[:SERVICES_DRAWN]],
+        not_drawn=services[SERVICES_DRAWN:] and named(services[SERVICES_DRAWN:]),
+        sections=[_section(review, counts, problem, number) for number, problem in numbered[-DETAILS_MAX:]],
+        problems=list(_problem_rows(review)),
+        other_events=_event_rows([past for past in review.other_events if past.event.kind not in TRIALS]),
     )
 
 
@@ -79,13 +93,6 @@ def _isolated_servers(review: Review, incidents: Iterable[Incident]) -> Iterator
     """The servers from which IACE has taken requests. A QECS cluster has no requests to spare."""
     for incident in incidents if review.system == "fleet" else ():
         yield from (isolation.node for isolation in incident.isolations)
-
-
-def _totals_html(totals: TotalsFields) -> str:
-    rows = totals_rows([totals])
-    notes = " ".join(totals_notes([totals]))
-    text = f'<div class="totals">{table(rows)}</div>' if rows else ""
-    return text + (f'<p class="note">{html_text(notes)}</p>' if notes else "")
 
 
 def _incident_totals(review: Review, counts: StoredCounts, incident: Incident) -> str:
@@ -150,15 +157,6 @@ def _healing(review: Review) -> Iterator[str]:
         yield "It did worse than before, so IACE decided to restore your values."
 
 
-def _cluster(review: Review, counts: StoredCounts) -> str:
-    """The trials of a system with parameters, and the charts of its KPIs; "" for a fleet."""
-    if review.system == "fleet":
-        return ""
-    trials, charts = _event_list(_trial_events(review)), kpis_svg(review, counts)
-    note = '<p class="note">Each chart spans its lowest to its highest value, over the system\'s own time.</p>'
-    return (trials and f"<h2>Healing</h2>{trials}") + (charts and f"<h2>KPIs and parameters</h2>{note}{charts}")
-
-
 def _isolated(review: Review) -> str:
     return vocabulary(review.system).words["isolated"]
 
@@ -182,45 +180,20 @@ def _caveats(review: Review, counts: StoredCounts) -> Iterator[str]:
     yield from (f"Some counts could not be read: {problem}" for problem in counts.problems)
 
 
-def _summary(review: Review, items: Sequence[Incident | Disturbance]) -> str:
-    if not items:
-        return ""
-    rows = {}
-    for number, problem in enumerate(items, start=1):
-        name = html_text(f"{number}. {_subject(review, problem)}")
-        link = f'<a href="#incident-{number}">{name}</a>' if number > len(items) - DETAILS_MAX else name
-        if isinstance(problem, Incident):
-            outcome = _outcome(review, problem)
-        else:
-            outcome = problem.evidence[0] + (" (not reported)" if problem.is_unreported else "")
-        cells = elements("td", [date_time(problem.start.unix_s), _lasted(review, problem), outcome])
-        rows[id(problem)] = f"<tr><td>{link}</td>{cells}</tr>"
-    repeated = {id(problem) for repetition in review.repetitions for problem in repetition.items}
-    parts = [
-        f"<details>{elements('summary', [text])}{_summary_table(rows[id(problem)] for problem in members)}</details>"
-        for text, members in review.repetitions
-    ]
-    if single_rows := [row for key, row in rows.items() if key not in repeated]:
-        parts.append(_summary_table(single_rows))
-    note = f'<p class="note">Only the latest {DETAILS_MAX} have a section.</p>' if len(items) > DETAILS_MAX else ""
-    return "".join(parts) + note
+def _entry(review: Review, problem: Incident | Disturbance, number: int, *, has_section: bool) -> Entry:
+    if isinstance(problem, Incident):
+        outcome = _outcome(review, problem)
+    else:
+        outcome = problem.evidence[0] + (" (not reported)" if problem.is_unreported else "")
+    cells = [date_time(problem.start.unix_s), _lasted(review, problem), outcome]
+    return Entry(number, f"{number}. {_subject(review, problem)}", cells, has_section)
 
 
-def _problems(review: Review) -> str:
-    """The table of the problems that a daemon has reported; "" without any."""
-    if not review.problems:
-        return ""
-    rows = [f"<tr>{elements('th', ['alerts', 'began', 'lasted', 'what IACE reported'])}</tr>"]
+def _problem_rows(review: Review) -> Iterator[list[str]]:
+    """The problems that a daemon has reported."""
     for problem in review.problems:
         lasted = "has not ended" if problem.until_s is None else duration(round(problem.until_s - problem.since_s))
-        cells = [", ".join(problem.alerts), date_time(problem.since_s), lasted, problem.dated_text()]
-        rows.append(f"<tr>{elements('td', cells)}</tr>")
-    return f'<h2>Reported problems</h2><div class="wide summary"><table>{"".join(rows)}</table></div>'
-
-
-def _summary_table(rows: Iterable[str]) -> str:
-    headings = elements("th", ["subject", "began", "lasted", "what happened"])
-    return f'<div class="wide summary"><table><tr>{headings}</tr>{"".join(rows)}</table></div>'
+        yield [", ".join(problem.alerts), date_time(problem.since_s), lasted, problem.dated_text()]
 
 
 def _subject(review: Review, problem: Incident | Disturbance) -> str:
@@ -261,25 +234,23 @@ def _outcome(review: Review, incident: Incident) -> str:
     return f"{done}; {texts()['endings'][last.ending or 'none']}"
 
 
-def _overview(review: Review) -> Iterator[str]:
-    """A timeline of the whole period for each service, the affected ones first."""
-    affected = {incident.service for incident in review.incidents} | {
-        disturbance.service or "" for disturbance in review.disturbances
-    }
-    services = sorted({*review.courses, *affected}, key=lambda service: (service not in affected, service))
-    for service in services[:SERVICES_DRAWN]:
-        course = review.courses.get(service)
-        incidents = [incident for incident in review.incidents if incident.service == service]
-        disturbances = [disturbance for disturbance in review.disturbances if disturbance.service in (service, None)]
-        title = service or f"All {vocabulary(review.system).node}s"
-        yield elements("h3", [title + ("" if course is None else _totals(course))])
-        if course is not None and not service and any(review.services):
-            yield '<p class="note">Only the shares of the worst service at each moment are stored.</p>'
-        yield timeline_svg(review, (review.start.unix_s, review.end.unix_s), course, incidents, disturbances)
-    if len(services) > SERVICES_DRAWN:
-        yield elements("p", [f"Not drawn: {named(services[SERVICES_DRAWN:])}. Name one with --service."])
-    if not services:
-        yield "<p>There is nothing to draw.</p>"
+def _services(review: Review) -> list[str]:
+    """The services that get a timeline of the whole period, the affected ones first."""
+    affected = {incident.service for incident in review.incidents}
+    affected |= {disturbance.service or "" for disturbance in review.disturbances}
+    return sorted({*review.courses, *affected}, key=lambda service: (service not in affected, service))
+
+
+def _overview(review: Review, service: str) -> tuple[str, str, Timeline | None]:
+    """The title, the note and the picture of a service's whole period."""
+    course = review.courses.get(service)
+    incidents = [incident for incident in review.incidents if incident.service == service]
+    disturbances = [disturbance for disturbance in review.disturbances if disturbance.service in (service, None)]
+    title = (service or f"All {vocabulary(review.system).node}s") + ("" if course is None else _totals(course))
+    is_worst_service = course is not None and not service and any(review.services)
+    note = "Only the shares of the worst service at each moment are stored." if is_worst_service else ""
+    span = review.start.unix_s, review.end.unix_s
+    return title, note, service_timeline(review, span, course, incidents, disturbances)
 
 
 def _totals(course: Course) -> str:
@@ -294,22 +265,23 @@ def _totals(course: Course) -> str:
     return f": {requests:,.0f} requests, {failed:,.0f} failed"
 
 
-def _section(review: Review, counts: StoredCounts, problem: Incident | Disturbance, number: int) -> str:
+def _section(review: Review, counts: StoredCounts, problem: Incident | Disturbance, number: int) -> dict[str, object]:
     end = problem.end or review.recorded_until
     if isinstance(problem, Incident):
         lead = f"From {date_time(problem.start.unix_s)}, for {_lasted(review, problem)}: {_outcome(review, problem)}."
         lead += _incident_totals(review, counts, problem)
-        evidence = _evidence(problem)
+        evidence, figures = _evidence(problem)
         windows = _windows(review, problem)
-        actions = _event_list(problem.events) + elements("p", _why_kept(problem))
+        reaction = list(_why_kept(problem))
     else:
         lead = f"From {date_time(problem.start.unix_s)}, for {_lasted(review, problem)}."
-        evidence = elements("p", dict.fromkeys(problem.evidence))
+        evidence = list(dict.fromkeys(problem.evidence))
+        figures = {}
         windows = [
             Window("before", problem.start.plus(-AROUND_S), problem.start),
             Window("during the disturbance", problem.start, end, at_worst=True),
         ]
-        actions = _event_list(problem.events) + elements("p", [_reaction(review, problem)])
+        reaction = [_reaction(review, problem)]
     if (
         problem.end is not None
         and (quiet_until := _quiet_until(review, problem, problem.end)).unix_s > problem.end.unix_s + 1.0
@@ -325,15 +297,20 @@ def _section(review: Review, counts: StoredCounts, problem: Incident | Disturban
         for other in review.disturbances
         if other.service in (problem.service, None) and other.start < last and (other.end or last) > first
     ]
-    title = f"{number}. {_subject(review, problem)}"
-    return (
-        f'<section id="incident-{number}">{elements("h2", [title])}{elements("p", [lead])}'
-        f"{timeline_svg(review, (first.unix_s, last.unix_s), course, incidents, disturbances)}"
-        f"<h3>Evidence</h3>{evidence}"
-        f"<h3>What users got</h3>{_users(counts, problem.service or '', windows)}"
-        f"{elements('p', _contradictions(counts, problem)) if isinstance(problem, Incident) else ''}"
-        f"<h3>What IACE did</h3>{actions}</section>"
-    )
+    users, users_note = _users(counts, problem.service or "", windows)
+    return {
+        "number": number,
+        "title": f"{number}. {_subject(review, problem)}",
+        "lead": lead,
+        "picture": service_timeline(review, (first.unix_s, last.unix_s), course, incidents, disturbances),
+        "evidence": evidence,
+        "figures": figures.items(),
+        "users": users,
+        "users_note": users_note,
+        "contradictions": list(_contradictions(counts, problem)) if isinstance(problem, Incident) else [],
+        "events": _event_rows(problem.events),
+        "reaction": reaction,
+    }
 
 
 def _quiet_until(review: Review, problem: Incident | Disturbance, end: Instant) -> Instant:
@@ -378,16 +355,16 @@ def _first_finding(incident: Incident) -> tuple[PastEvent, Finding | None]:
     return first, Finding.from_json(data["finding"]) if has_finding else None
 
 
-def _evidence(incident: Incident) -> str:
+def _evidence(incident: Incident) -> tuple[list[str], Mapping[str, str]]:
+    """The sentence about its first finding, and the figures of that by name."""
     first, finding = _first_finding(incident)
-    text = elements("p", [first.calendar.sentence(first.event)])
+    text = [first.calendar.sentence(first.event)]
     if finding is None or finding.test is None:
-        return text
+        return text, {}
     rows = finding_rows(finding, incident.server, first.event.data.get("components") or {})
     if finding.text and finding.own is not None and finding.own.total is None:  # the sentence has them with units
         rows = {name: value for name, value in rows.items() if name not in (incident.server, "its peers")}
-    cells = "".join(f"<tr>{elements('td', row)}</tr>" for row in rows.items())
-    return f'{text}<div class="list"><table>{cells}</table></div>'
+    return text, rows
 
 
 def _why_kept(incident: Incident) -> Iterator[str]:
@@ -457,12 +434,12 @@ def _contradictions(counts: StoredCounts, incident: Incident) -> Iterator[str]:
             )
 
 
-def _users(counts: StoredCounts, service: str, windows: Sequence[Window]) -> str:
-    """The table of what the users of a service got in each window."""
+def _users(counts: StoredCounts, service: str, windows: Sequence[Window]) -> tuple[Rows, str]:
+    """The table of what the users of a service got in each window, and its note; no rows without counts."""
     served = [counts.served(service, window.start, window.end, at_worst=window.at_worst) for window in windows]
     known_figures = [figures for figures in served if figures is not None]
     if not known_figures:
-        return "<p>No counts of requests are stored for this time.</p>"
+        return [], ""
     cells = [_cells(figures, at_worst=window.at_worst) for figures, window in zip(served, windows, strict=True)]
     columns = [name for name in _COLUMNS if any(name in row for row in cells)]
     if all(row.get(_AT_SERVERS) == row.get("failed") for row in cells) and _AT_SERVERS in columns:
@@ -485,7 +462,7 @@ def _users(counts: StoredCounts, service: str, windows: Sequence[Window]) -> str
         notes.append("Users may have met more failures than were reported, such as requests that reached no server.")
     if any(figures.is_worst_service for figures in known_figures):
         notes.append("They are those of the worst service at each moment, which may be another one.")
-    return table(rows) + (f'<p class="note">{" ".join(notes)}</p>' if notes else "")
+    return rows, " ".join(notes)
 
 
 _AT_SERVERS = "errors at servers"
@@ -515,8 +492,8 @@ def _cells(served: Served | None, *, at_worst: bool) -> dict[str, str]:
     return cells
 
 
-def _event_list(events: Sequence[PastEvent]) -> str:
-    """A row for each event, and one for a repeated refusal; of too many, the first and last ones. "" without any."""
+def _event_rows(events: Sequence[PastEvent]) -> Rows:
+    """A row for each event, and one for a repeated refusal; of too many, the first and last ones."""
     repetitions: dict[object, list[PastEvent]] = {}
     for past in events:
         guard = past.event.data.get("guard")
@@ -531,5 +508,4 @@ def _event_list(events: Sequence[PastEvent]) -> str:
     if len(rows) > EVENTS_SHOWN:
         half = EVENTS_SHOWN // 2
         rows[half:-half] = [["", f"{len(rows) - EVENTS_SHOWN} more: iace journal show"]]
-    cells = "".join(f"<tr>{elements('td', row)}</tr>" for row in rows)
-    return f'<div class="list"><table>{cells}</table></div>' if rows else ""
+    return rows

@@ -1,11 +1,9 @@
-"""Builds the parts of IACE's HTML pages: escaped text, tables and timelines. They need no script or other file."""
+"""Renders IACE's HTML pages, and lays out their timelines. The pages need no script or other file."""
 
 import math
 import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from html import escape
-from importlib.resources import files
-from string import Template
+from typing import NamedTuple
 
 import numpy as np
 
@@ -19,32 +17,43 @@ Lanes = Mapping[str, Mapping[str, Sequence[Span]]]  # by label, the bars of each
 NAME_MAX = 30  # characters in a table, or beside a timeline
 LABELS_PX = 230
 PLOT_PX = 780
-LANE_PX = 20
+CHART_PX = 52
 TICKS_S = (1, 10, 60, 300, 900, 1800, 3600, 10_800, 21_600, 43_200, 86_400, 172_800, 604_800, 2_419_200)
 
 
-def filled(template: str, **parts: str) -> str:
-    """The page of a template in this folder, with the common style and these pieces of HTML."""
-    folder = files(__package__)
-    style = folder.joinpath("page.css").read_text(encoding="utf-8")
-    return Template(folder.joinpath(template).read_text(encoding="utf-8")).substitute(style=style, **parts)
+class Chart(NamedTuple):
+    """A curve or an area above the lanes of a timeline. Its SVG `path` has the CSS class `kind`."""
+
+    label: str
+    scale: str
+    kind: str
+    path: str
 
 
-def html_text(text: str) -> str:
-    """`text` as HTML that shows it on one line."""
-    return escape(printable(text))
+class Timeline(NamedTuple):
+    """Charts and lanes over one time axis. Each lane has an SVG path for each CSS class, and each tick its pixel."""
+
+    charts: Sequence[Chart]
+    lanes: Mapping[str, Mapping[str, str]]
+    ticks: Sequence[tuple[int, str]]
 
 
-def elements(tag: str, texts: Iterable[str]) -> str:
-    """An element for each text."""
-    return "".join(f"<{tag}>{html_text(text)}</{tag}>" for text in texts)
+def rendered(template: str, **values: object) -> str:
+    """The page of a template in this folder. Every text is escaped, and shown on one line."""
+    import jinja2  # noqa: PLC0415 - most callers of this package print only text
 
-
-def table(rows: Rows) -> str:
-    """A table; the first row has the headings."""
-    lines = [f"<tr>{elements('td' if number else 'th', row)}</tr>" for number, row in enumerate(rows)]
-    body = re.sub(r"(?<=\d) (?=s\b|min|h\b|%)|(?<=for) (?=\d)", "&nbsp;", "\n".join(lines))  # not within figures
-    return f'<div class="wide"><table>\n{body}\n</table></div>'
+    environment = jinja2.Environment(
+        loader=jinja2.PackageLoader(__package__, "templates"),
+        autoescape=True,
+        undefined=jinja2.StrictUndefined,
+        finalize=lambda value: printable(value) if type(value) is str else value,
+        trim_blocks=True,
+        keep_trailing_newline=True,
+    )
+    environment.filters["shortened"] = shortened
+    environment.filters["figure_parts"] = re.compile(r"(?<=\d) (?=s\b|min|h\b|%)|(?<=for) (?=\d)").split
+    environment.globals.update(LABELS_PX=LABELS_PX, PLOT_PX=PLOT_PX, CHART_PX=CHART_PX)
+    return environment.get_template(template).render(values)
 
 
 def shortened(name: str, length: int = NAME_MAX) -> str:
@@ -52,23 +61,13 @@ def shortened(name: str, length: int = NAME_MAX) -> str:
     return name if len(name) <= length else f"{name[: length // 2 - 1]}…{name[-length // 2 :]}"
 
 
-def lanes_svg(lanes: Lanes, from_s: float, until_s: float, chart: str = "", chart_px: int = 0) -> str:
-    """A timeline with a lane of bars for each label, below the SVG elements `chart`, which are `chart_px` high."""
-    height = chart_px + (len(lanes) + 1) * LANE_PX + 4
-    parts = [chart]
-    for number, (label, kinds) in enumerate(lanes.items()):
-        y = chart_px + number * LANE_PX
-        parts.append(f'<text x="{LABELS_PX - 8}" y="{y + 13}" text-anchor="end">{html_text(shortened(label))}</text>')
-        parts.append(f'<rect class="lane" x="{LABELS_PX}" y="{y}" width="{PLOT_PX}" height="16"/>')
-        for kind, spans in kinds.items():
-            if path := _bars_path(spans, from_s, until_s, y):
-                parts.append(f'<path class="{kind}" d="{path}"/>')
-    parts += _axis(from_s, until_s, height)
-    picture = f'<svg viewBox="0 0 {LABELS_PX + PLOT_PX + 40} {height}" role="img" aria-label="Timeline">'
-    return f'<div class="wide">{picture}{"".join(parts)}</svg></div>'
+def timeline_of(lanes: Lanes, span: Span, charts: Sequence[Chart] = ()) -> Timeline:
+    """A timeline with a lane of bars for each label, below these charts."""
+    paths = {label: {kind: _bars_path(bars, *span) for kind, bars in kinds.items()} for label, kinds in lanes.items()}
+    return Timeline(charts, paths, list(_ticks(*span)))
 
 
-def _bars_path(spans: Iterable[Span], from_s: float, until_s: float, y: int) -> str:
+def _bars_path(spans: Iterable[Span], from_s: float, until_s: float) -> str:
     """The SVG path of the bars in one lane; each is at least two pixels wide."""
     scale = PLOT_PX / (until_s - from_s)
     pixels = np.zeros(PLOT_PX + 2, np.int8)
@@ -77,17 +76,13 @@ def _bars_path(spans: Iterable[Span], from_s: float, until_s: float, y: int) -> 
             left = max(int((start_s - from_s) * scale), 0)
             pixels[left + 1 : min(max(round((end_s - from_s) * scale), left + 2), PLOT_PX) + 1] = 1
     bars = np.flatnonzero(np.diff(pixels)).reshape(-1, 2).tolist()
-    return "".join(f"M{LABELS_PX + left} {y}h{right - left}v16h{left - right}z" for left, right in bars)
+    return "".join(f"M{LABELS_PX + left} 0h{right - left}v16h{left - right}z" for left, right in bars)
 
 
-def _axis(from_s: float, until_s: float, height: int) -> Iterator[str]:
+def _ticks(from_s: float, until_s: float) -> Iterator[tuple[int, str]]:
     scale = PLOT_PX / (until_s - from_s)
     tick_s = next((tick_s for tick_s in TICKS_S if tick_s * scale >= PLOT_PX / 9), until_s - from_s)
     for number in range(math.ceil(from_s / tick_s), math.floor(until_s / tick_s) + 1):
-        x = LABELS_PX + (number * tick_s - from_s) * scale
         day, _, time = moment(number * tick_s).partition(" ")
-        label = (
-            f"{day} s" if time == "s" else day if time == "00:00:00Z" else time.removesuffix("Z").removesuffix(":00")
-        )
-        yield f'<line x1="{x:.0f}" x2="{x:.0f}" y1="{height - 28}" y2="{height - 20}"/>'
-        yield f'<text x="{x:.0f}" y="{height - 6}" text-anchor="middle">{label}</text>'
+        label = {"s": f"{day} s", "00:00:00Z": day}.get(time, time.removesuffix("Z").removesuffix(":00"))
+        yield round(LABELS_PX + (number * tick_s - from_s) * scale), label

@@ -2,13 +2,12 @@
 
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
-from html import escape
 from textwrap import fill
-from typing import Literal
+from typing import Literal, NamedTuple
 
 from controller.runtime.terminal import terminal_width
 from controller.views.report.event_text import times, visible
-from controller.views.report.page import Rows, Span, elements, filled, html_text, lanes_svg, shortened, table
+from controller.views.report.page import Rows, Span, Timeline, rendered, shortened, timeline_of
 from controller.views.report.rules_document import Advice, BadPeriod, RuleComparison
 from metrics.number_text import counted, moment, percent
 from metrics.time_text import duration
@@ -26,6 +25,15 @@ them. IACE's delay grows with the time between measurements; with a balancer's c
 It also cannot show how the other servers react. IACE isolates up to {iace} of a service at a time{others}. If the \
 rest cannot carry that load, or the errors move with the requests, nothing is spared."""
 _PRODUCTS = {"probe": "readiness probes", "alert": "alerts"}
+
+
+class Preface(NamedTuple):
+    """What a page says before the comparison: a lead, further sentences, a table, and lines of a log."""
+
+    lead: str
+    paragraphs: Sequence[str]
+    rows: Rows
+    lines: Sequence[str]
 
 
 def rules_text(comparison: RuleComparison, source: str) -> str:
@@ -47,36 +55,25 @@ def rules_text(comparison: RuleComparison, source: str) -> str:
     return "\n".join(wrapped).replace("\0", " ") + "\n"  # a number stays on the line of its unit
 
 
-def rules_html(comparison: RuleComparison, source: str, preface: str = "") -> str:
-    """The comparison as a page, with timelines and the settings to change; `preface` is from `preface_html`."""
-    rules, periods = comparison["rules"], comparison["bad_periods"][:PERIODS_ON_PAGE]
+def rules_html(comparison: RuleComparison, source: str, preface: Preface | None = None) -> str:
+    """The comparison as a page, with timelines and the settings to change."""
     top, bottom, *rows = _comparison_rows(comparison)
-    (_, *headings), *reactions = _period_rows(comparison, periods)
-    return filled(
+    (_, *headings), *reactions = _period_rows(comparison, comparison["bad_periods"][:PERIODS_ON_PAGE])
+    by_service = _periods_by_service(comparison)
+    return rendered(
         "rules_page.html",
-        source=html_text(_source(comparison, source)),
+        source=_source(comparison, source),
         preface=preface,
-        headline=html_text(" ".join(_headline(comparison))),
-        comparison=table([[f"{above} {below}" for above, below in zip(top, bottom, strict=True)], *rows]),
-        notes=elements("p", comparison["notes"]),
-        advice="\n".join(_advice_html(comparison)),
-        timelines="\n".join(_timelines(comparison)) or "<p>No server was bad.</p>",
-        periods=table([["server", *headings], *reactions]) if periods else "<p>There are none.</p>",
-        limits=elements("p", _limits(comparison)),
-        rules="".join(elements("dt", [rule["name"]]) + elements("dd", rule["text"].split("\n")) for rule in rules),
+        headline=" ".join(_headline(comparison)),
+        comparison=[[f"{above} {below}" for above, below in zip(top, bottom, strict=True)], *rows],
+        notes=comparison["notes"],
+        advice=[(_product(advice), _advice_text(advice), advice) for advice in comparison["advice"]],
+        timelines=_timelines(comparison, by_service),
+        not_drawn=len(by_service) > SERVICES_DRAWN and counted(len(by_service) - SERVICES_DRAWN, "more service"),
+        periods=[["server", *headings], *reactions],
+        limits=_limits(comparison),
+        rules=comparison["rules"],
     )
-
-
-def preface_html(lead: str, paragraphs: Sequence[str], rows: Rows, lines: Sequence[str]) -> str:
-    """What a page says before the comparison: a lead, further sentences, a table, and lines of a log."""
-    quoted = "\n".join(escape(visible(line)) for line in lines)
-    parts = (
-        f'<p class="lead">{html_text(lead)}</p>',
-        elements("p", paragraphs),
-        table(rows),
-        quoted and f"<pre>{quoted}</pre>",
-    )
-    return "\n".join([*parts, "<h2>IACE and other rules</h2>"])
 
 
 def _source(comparison: RuleComparison, source: str) -> str:
@@ -151,7 +148,7 @@ def _symptom(period: BadPeriod) -> str:
 def _advice_text(advice: Advice) -> str:
     if advice["settings"] is None:
         return f"None of the other settings that were tried does better than {advice['instead_of']}."
-    product = _PRODUCTS.get(advice["product"], advice["product"])
+    product = _product(advice)
     healthy = f"a healthy server {times(advice['healthy'])}" if advice["healthy"] else "no healthy server"
     return f"With other settings, {product} would have spared {percent(advice['spared'])}, and isolated {healthy}."
 
@@ -163,48 +160,37 @@ def _limits(comparison: RuleComparison) -> list[str]:
     return LIMITS.format(step=duration(comparison["step_s"]), iace=percent(iace_share), others=best_rule).split("\n")
 
 
-def _advice_html(comparison: RuleComparison) -> Iterator[str]:
-    for advice in comparison["advice"]:
-        yield elements("h3", [f"If you stay with {_PRODUCTS.get(advice['product'], advice['product'])}"])
-        yield elements("p", [_advice_text(advice)])
-        if advice["settings"]:
-            caution = f"{advice['caution']} These settings were chosen on this same history, so expect a little less."
-            yield f'<pre>{escape(advice["settings"])}</pre><p class="note">{html_text(caution)}</p>'
+def _product(advice: Advice) -> str:
+    return _PRODUCTS.get(advice["product"], advice["product"])
 
 
-def _timelines(comparison: RuleComparison) -> Iterator[str]:
-    """The worst periods from close up, then each service with a bad server, or an ejection by IACE or an own rule."""
+def _periods_by_service(comparison: RuleComparison) -> dict[str, list[BadPeriod]]:
+    """The bad periods of each service that has any, or an ejection by IACE or a rule of the user."""
+    by_service = defaultdict(list)
+    for period in comparison["bad_periods"]:
+        by_service[period["service"]].append(period)
+    for rule in comparison["rules"]:
+        for server in rule["servers"] if rule["origin"] != "usual" else ():
+            by_service.setdefault(server["service"], [])
+    return by_service
+
+
+def _timelines(comparison: RuleComparison, by_service: dict[str, list[BadPeriod]]) -> Iterator[tuple[str, Timeline]]:
+    """The worst periods from close up, then each service; each with its title."""
     for period in comparison["bad_periods"][:PERIODS_DRAWN]:
         margin_s = max((period["until_s"] - period["from_s"]) / 4, 4 * comparison["step_s"])
         from_s = max(period["from_s"] - margin_s, comparison["from_s"])
         until_s = min(period["until_s"] + margin_s, comparison["until_s"])
         title = f"{period['node']}, {moment(period['from_s'])}: {_symptom(period)}"
-        yield _timeline(title, comparison, [period], "node", period["node"], from_s, until_s)
-    by_service = defaultdict(list)
-    for period in comparison["bad_periods"]:
-        by_service[period["service"]].append(period)
-    ejected = [
-        server["service"] for rule in comparison["rules"] if rule["origin"] != "usual" for server in rule["servers"]
-    ]
-    services = list(dict.fromkeys([*by_service, *ejected]))
-    for service in services[:SERVICES_DRAWN]:
-        title = f"{service or 'All servers'}: {counted(len(by_service[service]), 'bad period')}"
-        yield _timeline(
-            title, comparison, by_service[service], "service", service, comparison["from_s"], comparison["until_s"]
-        )
-    if len(services) > SERVICES_DRAWN:
-        yield f"<p>{counted(len(services) - SERVICES_DRAWN, 'more service')}: add <code>--service NAME</code>.</p>"
+        yield title, _timeline(comparison, [period], "node", period["node"], (from_s, until_s))
+    for service, periods in list(by_service.items())[:SERVICES_DRAWN]:
+        title = f"{service or 'All servers'}: {counted(len(periods), 'bad period')}"
+        yield title, _timeline(comparison, periods, "service", service, (comparison["from_s"], comparison["until_s"]))
 
 
 def _timeline(
-    title: str,
-    comparison: RuleComparison,
-    periods: Sequence[BadPeriod],
-    key: Literal["node", "service"],
-    name: str,
-    from_s: float,
-    until_s: float,
-) -> str:
+    comparison: RuleComparison, periods: Sequence[BadPeriod], key: Literal["node", "service"], name: str, span: Span
+) -> Timeline:
     """A picture with a lane for each bad server, and one for each rule with the servers whose `key` is `name`."""
     lanes: defaultdict[str, defaultdict[str, list[Span]]] = defaultdict(lambda: defaultdict(list))
     for period in periods:
@@ -216,7 +202,7 @@ def _timeline(
             healthy=[ejection[:2] for ejection in ejections if ejection[2]],
             out=[ejection[:2] for ejection in ejections if not ejection[2]],
         )
-    return elements("h3", [title]) + lanes_svg(lanes, from_s, until_s)
+    return timeline_of(lanes, span)
 
 
 def _length(seconds: float) -> str:
