@@ -1,8 +1,17 @@
 """Defines the figures behind findings: of one server, of a service, and of servers that fail together."""
 
 import math
+from collections.abc import Mapping
 from dataclasses import dataclass
 from enum import StrEnum
+
+SERVICE_COMPONENT = "k"  # the part of a QECS node's score that is about the work it does
+# What a node does if this part of its score is the largest.
+SYMPTOMS = {
+    "h": "lowers the coherence of its cluster",
+    "q": "is out of step with its peers",
+    SERVICE_COMPONENT: "commits far less than its peers",
+}
 
 FAILURES_MIN = 5.0  # requests; fewer show nothing, as for `fleet.bad_min`
 MANY_LATE = 0.1  # of the answers; fewer may be ordinary long requests
@@ -237,3 +246,9 @@ class Usual:
     returned_at: float = 0.0
     more_requests: MoreRequests | None = None
     former_ms: float = math.nan
+
+
+def symptom_of(gravity: float, parts: Mapping[str, float]) -> str:
+    """What a node with this gravity and these parts of it does, as in `Findings.symptom`."""
+    largest = max(filter(parts.__getitem__, parts), key=lambda name: abs(parts[name]), default="")
+    return SYMPTOMS.get(largest, f"has a gravity of {gravity:.2f}")

@@ -24,7 +24,7 @@ import numpy as np
 
 from metrics.errors import BadDataError
 from metrics.excuses import Excuse as Excuse  # noqa: PLC0414 - the type of a field of `Finding`
-from metrics.figures import Account, FleetFigure, NodeFigure, SharedFault
+from metrics.figures import Account, FleetFigure, NodeFigure, SharedFault, symptom_of
 from metrics.observation import (
     NO_COUNTS,
     BalancerNote,
@@ -37,7 +37,6 @@ from metrics.observation import (
     NodeId,
 )
 
-SERVICE_COMPONENT = "k"  # the part of a QECS node's score that is about the work it does
 SHOWN_CRITICAL = 1.5  # the critical score on the scale that users see: the default of the setting `gravity.critical`
 SILENT_TICKS = 10  # without evidence before a node counts as silent: the last value stays valid over a few missed ticks
 
@@ -321,6 +320,10 @@ class Findings(ABC):
     def reason(self, _node: int, /) -> str | None:
         """Describe the problem of the node at this index; None if its score says everything."""
         return None
+
+    def symptom(self, node: int, /) -> str:
+        """What the node at this index does, by the largest part of its score; it follows "it" in a sentence."""
+        return symptom_of(self.shown_score(node), self.parts(node))
 
     def reported_gravity(self, _node: int, /) -> float | None:
         """The gravity that a cluster gives the node at this index itself; None unless that is above its limit."""

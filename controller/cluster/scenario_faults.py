@@ -1,5 +1,8 @@
 """Injects the faults of a scenario into a run."""
 
+import math
+from typing import cast
+
 from controller.cluster.plants.embedded import PlannedFault
 from controller.loop.phases.session import Session
 from controller.loop.scenario import PlannedFaults, Scenario
@@ -20,7 +23,7 @@ class ScenarioFaults(PlannedFaults):
         self._session = session
         self._plant = plant
         self._planned = list(scenario.faults) if scenario is not None else []
-        self._injected: list[str] = []
+        self._injected: dict[str, float] = {}  # by name, the ticks that each fault still lasts
         self._phase = Phase.IDLE
         self._ticks = 0
 
@@ -33,6 +36,11 @@ class ScenarioFaults(PlannedFaults):
     def tick(self) -> None:
         """Inject the faults that are planned for this tick."""
         self._ticks += 1
+        for name in list(self._injected):
+            self._injected[name] -= 1
+            if self._injected[name] < 0:  # the plant has ended it itself
+                del self._injected[name]
+                self._session.loop.submit(ProbeEnded(f"scenario/{name}", {"result": "ended"}))
         for planned in [fault for fault in self._planned if fault.phase == self._phase]:
             if planned.after_ticks <= self._ticks:
                 self._planned.remove(planned)
@@ -63,7 +71,7 @@ class ScenarioFaults(PlannedFaults):
             raise errors.BadDataError(
                 f"the scenario cannot be run on this plant: {name}: {refused.reason}"
             ) from refused
-        self._injected.append(name)
+        self._injected[name] = cast("int", planned.fault.get("duration_ticks")) or math.inf
 
     def _key(self, name: str, step: str) -> str:
         return f"{self._session.run_id}/scenario-{name}-{step}"

@@ -123,7 +123,7 @@ def sensor_findings(record: RunRecord) -> Iterator[Finding]:
     """Report times at which the evidence was contradictory."""
     moments = [recorded for recorded in record.events if recorded.event.kind in DOUBTS]
     if moments:
-        first = record.calendar.text_to_hash(moments[0].event.at_s)
+        first = record.calendar.text(moments[0].event.at_s)
         yield Finding(
             kind="sensors",
             title="Check the sensors",

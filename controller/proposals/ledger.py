@@ -28,7 +28,7 @@ def ledger_findings(record: RunRecord) -> Iterator[Finding]:
         yield Finding(
             kind="kpi",
             title="Check the ledger, which has lost blocks",
-            summary=f"At {record.calendar.text_to_hash(recorded.event.at_s)} {sentence(recorded.event)}. "
+            summary=f"At {record.calendar.text(recorded.event.at_s)} {sentence(recorded.event)}. "
             "Unless that was intended, stop all writers, and restore the ledger from a copy.",
             subjects=(f"ledger replaced at event {recorded.seq}",),
             evidence={"moments": [{"seq": recorded.seq, "at_s": recorded.event.at_s, **recorded.event.data}]},

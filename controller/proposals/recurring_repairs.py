@@ -23,7 +23,7 @@ def recurring_findings(record: RunRecord, repairs: Mapping[str, RepairRecord], n
         yield Finding(
             kind="node",
             title=f"Find out why {server} needs a repair every {every}",
-            summary=f"{server} was repaired {len(times_s)} times since {record.calendar.text_to_hash(times_s[0])}. "
+            summary=f"{server} was repaired {len(times_s)} times since {record.calendar.text(times_s[0])}. "
             f"Each repair helped, and the fault came back, typically after {every}. Look for something that grows, "
             "such as memory, descriptors or stuck threads; repair.evidence_command can save it before the next repair.",
             subjects=(f"{server} repaired again",),

@@ -247,15 +247,14 @@ def _still_out(cause: str, isolations: Sequence[Step], calendar: PlantCalendar) 
     """Nodes that were isolated once, for the same cause, and have not returned."""
     nodes = [isolation.node for isolation in isolations]
     ends_s = [isolation.until_s for isolation in isolations]
-    end = f"{span(ends_s)} s" if calendar.unix_s(max(ends_s)) is None else calendar.text_to_hash(max(ends_s))
+    end = calendar.text(max(ends_s))
     if len(isolations) == 1:
         description = f"{nodes[0]} of {isolations[0].cluster} was isolated ({isolations[0].reason}) and was"
         outlook = "It returns on probation, unless a fault is still visible."
     else:
         gravities = span([isolation.gravity for isolation in isolations])
-        description = (
-            f"{len(nodes)} nodes were isolated, mainly for their {cause} (|g| {gravities}: {listed(nodes)}), and were"
-        )
+        details = f"gravity {gravities}: {listed(nodes)}"
+        description = f"{len(nodes)} nodes were isolated, mainly for their {cause} ({details}), and were"
         outlook = "Each returns on probation, unless a fault is still visible."
     return Finding(
         kind="node",
@@ -359,7 +358,7 @@ def _exhausted(record: RunRecord, situation: Situation) -> Iterator[Finding]:
     yield Finding(
         kind="kpi",
         title="Solve what healing could not",
-        summary=f"Healing has needed help since {record.calendar.text_to_hash(last.event.at_s)}: {data['reason']}."
+        summary=f"Healing has needed help since {record.calendar.text(last.event.at_s)}: {data['reason']}."
         f"{cause} What a person could do: {remedy}.",
         subjects=("healing",),
         conditions=situation.parameters,

@@ -193,7 +193,7 @@ class AnomalyWatch:
         self._reported_count += len(new)
         self._extend_event(_Severity.WARNING, at_s)
         first, gravity = new[0], reading.shown_score(index[new[0]])
-        description = reading.reason(index[first]) or f"|g| {gravity:.2f}"
+        description = reading.reason(index[first]) or f"it {reading.symptom(int(index[first]))}"
         reason = f"{first} is far worse than its peers since {moment(self._bad_since[first][1])}: {description}"
         if len(new) > 1:
             reason += f"; and so are {len(new) - 1} others"

@@ -34,7 +34,9 @@ import numpy as np
 from numpy.typing import NDArray
 
 from metrics.averages import NORMAL_MAD, clipped, gap_weight, median
-from metrics.findings import SERVICE_COMPONENT, SILENT_TICKS, Check, Finding, Findings, Verdict
+from metrics.figures import SERVICE_COMPONENT, SYMPTOMS
+from metrics.findings import SILENT_TICKS, Check, Finding, Findings, Verdict
+from metrics.number_text import percent
 from metrics.observation import Bools, Floats, Indices, NodeSignals, Observation, ReportedGravity, Topology, in_both
 from metrics.sensor_limits import COUNT_MAX
 
@@ -111,6 +113,7 @@ class FieldReading(Findings):
     silent: Bools | None = None
     keeps_up: Bools | None = field(default=None, kw_only=True)
     reported: ReportedGravity | None = field(default=None, kw_only=True)
+    observation: Observation | None = field(default=None, kw_only=True)  # only for the figures of a symptom
 
     @property
     def score(self) -> Floats:
@@ -137,6 +140,21 @@ class FieldReading(Findings):
         if self.reported is None or gravity is None:
             return None
         return f"the cluster gives it a gravity of {gravity:.4g}, above {self.reported.limit:.4g}"
+
+    def symptom(self, node: int, /) -> str:
+        """What the node at this index does. If it commits too little, that has the figures of this tick."""
+        symptom = Findings.symptom(self, node)
+        signals = self.observation and self.observation.signals
+        topology = self.observation and self.observation.topology
+        if symptom != SYMPTOMS[SERVICE_COMPONENT] or not signals or not topology:
+            return symptom
+        work = np.fmax(signals.commits + signals.retries + signals.invalid, np.fmax(signals.arrivals, signals.commits))
+        is_peer = signals.active & (topology.cluster_of == topology.cluster_of[node]) & np.isfinite(signals.commits)
+        is_peer[node] = False
+        peers_share = signals.commits[is_peer].sum() / max(work[is_peer].sum(), 1.0)
+        if not signals.commits[node] < peers_share * work[node]:  # a single tick may not show it
+            return symptom
+        return f"commits {percent(signals.commits[node] / work[node])} of its work, its peers {percent(peers_share)}"
 
     def reported_gravity(self, node: int, /) -> float | None:
         """The gravity that the cluster gives the node at this index itself; None unless that is above its limit."""
@@ -263,6 +281,7 @@ class GravityField:
             spread=unit / self._g0,
             silent=is_new | (tick - rows.seen_tick > SILENT_TICKS),
             keeps_up=~failing & (rows.usual < EQUAL_SERVICE_MAX),
+            observation=observation,
         )
 
     def _compare_clusters(self, totals: Floats, tick: int) -> tuple[Bools, Vectors]:

@@ -59,7 +59,7 @@ def test_isolates_in_the_third_bad_tick():
         "backoff_s": 63.48479852472296,
         "by": "policy",
         "tokens": 4.0,
-        "reason": "|g| 2.00 above 1.5 for 3 ticks",
+        "reason": "it is out of step with its peers",
         "finding": {"verdict": "bad", "score": 2.0, "signal": "q", "test": "gravity", "since_s": 1.0},
     }
 

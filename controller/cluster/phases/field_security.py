@@ -98,9 +98,9 @@ def _distribution(session: Session, observed: Sequence[ProcessedTick]) -> CheckR
     if plausible and 2 * gravity.size < expected:
         text = f"only {gravity.size} of the nodes' {expected} measurements can be trusted"
         return CheckResult(name, CheckStatus.INCONCLUSIVE, text, required=False)
-    text = f"|g| median {middle:.2f}, 99 % {high:.2f}, above {critical:g} in {share:.2%}"
+    text = f"gravity: median {middle:.2f}, 99 % {high:.2f}, above {critical:g} in {share:.2%}"
     if any(tick.observation.reported_gravity is not None for tick in observed):  # which has another unit than |g|
-        text = f"|g| median {middle:.2f}; {share:.2%} of the measurements are above {critical:g} or the cluster's limit"
+        text = f"gravity: median {middle:.2f}; {share:.2%} of its values are above {critical:g} or the cluster's limit"
     evidence = {"node_ticks": int(gravity.size), "max": float(gravity.max()), "share_above_critical": share}
     return judged(name, not plausible, text, middle, GRAVITY_MEDIAN_MAX, "g0", evidence)
 

@@ -89,7 +89,7 @@ def server_lines(node: NodeFields, data: ExplanationFields) -> Iterator[Renderab
     yield from obstacle_lines(node.get("obstacles") or ())
     if vocabulary(str(data.get("system", ""))).gravity and node.get("components") and "reported_gravity" not in node:
         components = ", ".join(f"{part} {number(value)}" for part, value in node["components"].items())
-        yield line(f"|g| {number(node.get('gravity'))}, with the components {components}")
+        yield line(f"gravity {number(node.get('gravity'))}, with the components {components}")
 
 
 def isolated_word(node: OutFields, terms: Vocabulary) -> str:

@@ -241,7 +241,7 @@ def _cluster(state: StateFields) -> Iterator[RenderableType]:
     missing = state.get("unseen")
     if worst := state.get("worst_cluster"):
         label = "" if worst.get("cluster") == "cluster" else "worst cluster "  # the name if a plant gives none
-        yield line(f"{label}{cluster_text(worst, '|g|')}")
+        yield line(f"{label}{cluster_text(worst, 'gravity')}")
     if state.get("wells"):
         yield line(f"gravity wells: {named(list(map(str, state['wells'])))}")
     if missing and missing.get("count"):

@@ -251,7 +251,8 @@ def _permissions(doctor: Doctor) -> dict[str, dict[Permission, list[str]]]:
         policy = policies.of_size(service, len(nodes))
         servers = permissions[topology.naming.full(service)] = defaultdict(list)
         for node in nodes:
-            servers[permission_for(node, fleet.servers, policy)].append(node)
+            if node not in fleet.servers.watched_only:  # other checks say why IACE never drains it
+                servers[permission_for(node, fleet.servers, policy)].append(node)
     return permissions
 
 

@@ -12,7 +12,7 @@ class _Event(TypedDict):
     at: Annotated[str | None, "Time of day.", AT]
     kind: Annotated[EventKind | str, "What happened; later versions may add kinds.", "ISOLATION_VERIFIED"]
     text: Annotated[
-        str, "The event in a sentence.", "isolating node-0007 of cluster-01: |g| 3.91 above 1.5 for 3 ticks"
+        str, "The event in a sentence.", "isolating node-0007 of cluster-01: it is out of step with its peers"
     ]
 
 

@@ -7,6 +7,7 @@ from controller.views.past.episodes import Decision, Episode, closest, decision_
 from controller.views.past.events import PastEvent
 from controller.views.past.period import Period
 from controller.views.report.event_text import printable, texts, visible
+from metrics.figures import SYMPTOMS
 from metrics.findings import Finding, Measured
 from metrics.number_text import percent, quantity
 from metrics.time_text import duration, iso_time
@@ -166,19 +167,24 @@ def _why(document: Explanation, event: EventFields) -> Iterator[str]:
         yield from (f"{name:<{width}}  {printable(text)}" for name, text in rows.items())
 
 
+def _in_words(signal: str) -> str:
+    return SYMPTOMS.get(signal, signal)
+
+
 def finding_rows(finding: Finding, server: str, components: Mapping[str, float]) -> dict[str, str]:
     """The figures of a finding, by their labels."""
     window = "" if finding.window_s is None else f" in {duration(finding.window_s)}"
     unit = "requests" if finding.counted == "requests" else "periods"
+    parts = "; ".join(f"{_in_words(name)}: {quantity(part)}" for name, part in components.items())
     rows = {
         "verdict": finding.verdict.value.replace("_", " "),
         "test": f"{finding.test}: {texts()['past']['tests'].get(finding.test, '')}".removesuffix(": "),
-        "signal": finding.signal,
+        "signal": _in_words(finding.signal),
         "route": finding.route,
         server: _measured(finding.own, unit, window),
         "its peers": _measured(finding.peers, unit, window),
         "score": "" if finding.score is None else quantity(finding.score),
-        "parts": "" if finding.own else ", ".join(f"{name} {quantity(part)}" for name, part in components.items()),
+        "parts": "" if finding.own else parts,
         "excuse": (finding.excuse or "").replace("_", " "),
     }
     return {name: text for name, text in rows.items() if text}

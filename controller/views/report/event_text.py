@@ -5,14 +5,14 @@ import re
 import tomllib
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import cache
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from controller.runtime.suggestions import joined
 from controller.views.report.former_answers import former_refusal
-from metrics.figures import BlindSpot
+from metrics.figures import BlindSpot, symptom_of
 from metrics.kpi import ERROR_RATIO, KPI_LABELS, REPORTED_ERRORS, SLOW_RATIO, SLOW_TIME, Kpi
 from metrics.number_text import counted, moment, percent, quantity, time_beside_usual
 from metrics.time_text import date_time, duration
@@ -104,12 +104,13 @@ def because(guard: str, observed: float, limit: float, servers: int = 0, terms: 
         return plain_reason(guard, terms)
     text = texts()["reasons"].get(guard, f"guard {guard} forbids it")
     figures = {"observed": _Figure(observed), "limit": _Figure(limit), "remaining": _Figure(max(0.0, limit - observed))}
-    counts = {"count": f"{percent(observed)} of the servers", "allowed": f"only {percent(limit)}"}
+    noun = "servers" if terms is None else f"{terms.node}s"
+    counts = {"count": f"{percent(observed)} of the {noun}", "allowed": f"only {percent(limit)}"}
     if servers:  # an older journal has only the shares
         count = round(observed * servers)
         allowed = min(count - 1, math.floor(limit * servers * _ROUNDING))
-        counts = {"count": f"{count} of {servers} servers", "allowed": f"only {allowed}" if allowed else "none"}
-    return (terms or vocabulary()).fill(text, **figures, **counts)
+        counts = {"count": f"{count} of {servers} {noun}", "allowed": f"only {allowed}" if allowed else "none"}
+    return (terms or vocabulary()).fill(text, servers=noun, **figures, **counts)
 
 
 def why_refused(refusal: "Refusal | Blocked", terms: Vocabulary | None = None) -> str:
@@ -173,9 +174,11 @@ def sentence(
     alternatives = vocabulary(system).sentences.get(event.kind.value) or texts()["sentences"][event.kind.value]
     if isinstance(alternatives, dict):
         alternatives = alternatives.get(event.data.get("phase"), ())
+    # The words for actions are the journal's, but a server stays a server.
+    terms = terms or replace(vocabulary(), node=vocabulary(system or "fleet").node)
     for text in [alternatives] if isinstance(alternatives, str) else alternatives:
         with suppress(KeyError, TypeError, ValueError):  # a journal of another version may lack the data
-            return str(text.format_map(_Fields(event.data, format_time, terms or vocabulary())))
+            return str(text.format_map(_Fields(event.data, format_time, terms)))
     return event.kind.value.replace("_", " ").lower()
 
 
@@ -427,7 +430,7 @@ def _check_results(data: Json) -> str:
 def _fault_name(data: Json) -> str:
     """Name a probe of the controller, or a fault of the run's scenario."""
     scenario, _, fault = str(data["probe"]).partition("/")
-    return f"fault {fault} of the scenario" if scenario == "scenario" and fault else f"probe {data['probe']}"
+    return f"fault {fault} of the scenario" if scenario == "scenario" and fault else f"self-test {data['probe']}"
 
 
 def _command_text(data: Json) -> str:
@@ -511,6 +514,7 @@ _COMPUTED: Mapping[str, Callable[[Json], str]] = {
     "changed_settings": lambda data: ", ".join(data["changed"]),
     "reset_values": lambda data: assignments(data["values"]),
     "check_results": _check_results,
+    "symptom": lambda data: symptom_of(data["gravity"], data.get("components") or {}),
     "command_text": _command_text,
     "earned_percent": lambda data: percent(data["earned_share"]),
     "failed_node": lambda data: data["failed"] and data["node"],  # missing unless the action has failed

@@ -12,7 +12,7 @@ from controller.runtime.clock import utc_ns
 from controller.runtime.data_dir import TELEMETRY
 from controller.views.report.event_text import Vocabulary, printable, sentence
 from metrics.errors import IaceError
-from metrics.number_text import UNIX_FROM_S, moment, quantity
+from metrics.number_text import UNIX_FROM_S, moment
 from metrics.time_text import date_time, duration, iso_time
 from state.machine.event import Event, EventKind
 
@@ -133,11 +133,6 @@ class PlantCalendar:
         if unix_s is not None:
             return date_time(unix_s)
         return moment(at_s) if self._real else f"+{duration(at_s)}"
-
-    def text_to_hash(self, at_s: float) -> str:
-        """The time in a text whose hash is in the journal: for virtual time this format must never change."""
-        unix_s = self.unix_s(at_s)
-        return f"{quantity(at_s)} s" if unix_s is None else date_time(unix_s)
 
     def iso(self, at_s: float) -> str | None:
         """The time as ISO 8601 in UTC; None if there is none."""

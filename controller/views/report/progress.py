@@ -349,7 +349,7 @@ def checks_text(result: PhaseResult) -> str:
     """How many of a phase's checks have passed, of those that were possible."""
     counts = result.counts()
     total = len(result.checks) - counts["skipped"]
-    skipped = f", {counts['skipped']} skipped" if counts["skipped"] else ""
+    skipped = f", {counts['skipped']} not checked" if counts["skipped"] else ""
     return f"{counts['passed']} of {total} checks passed{skipped}" if total else "no check ran"
 
 

@@ -94,12 +94,23 @@ def kpis(record: RunRecord) -> Table:
                     limit_text(kpi, as_text),
                     str(summary["status"] or ""),
                     f"{as_text(summary['min'])} to {as_text(summary['max'])}",
-                    str(summary["ticks_outside"]),
+                    _times_outside(record, kpi, values),
                     sparkline(values),
                 )
             )
     title, column = ("Measurements", "metric") if is_fleet else ("KPIs", "KPI")
     return Table(title, (column, "last", "healthy", "status", "range", "times outside", "course"), rows)
+
+
+def _times_outside(record: RunRecord, kpi: Kpi, values: Sequence[float]) -> str:
+    """How often a KPI was outside its limit, and how often of these during IACE's own tests."""
+    count = kpi_summary(kpi, values)["ticks_outside"]
+    tests = record.history.phases if any(step.probe for step in record.timeline().isolations) else ()
+    tested = [value for value, phase in zip(values, tests, strict=False) if phase in (Phase.PHASE_II, Phase.PHASE_III)]
+    in_tests = kpi_summary(kpi, tested)["ticks_outside"]
+    if not in_tests:
+        return str(count)
+    return f"{count}, {'all' if in_tests == count else in_tests} in the self-test"
 
 
 def kpi_summary(kpi: Kpi, values: Sequence[float]) -> KpiSummary:
@@ -168,7 +179,7 @@ def blocked(record: RunRecord) -> Table:
     """The bad nodes that a safety guard has kept in service."""
     terms, format_time = vocabulary(record.system), record.calendar.text
     rows = [
-        (block.subject, f"{block.gravity:.2f}", why_refused(block), format_time(block.at_s))
+        (block.subject, f"{block.gravity:.2f}", why_refused(block, vocabulary(record.system)), format_time(block.at_s))
         for block in record.timeline().blocked
     ]
     title = f"{terms.wells.capitalize()} that a limit kept in service"
@@ -315,7 +326,8 @@ def advice(record: RunRecord, *, daemon: bool, escape: Callable[[str], str] = pr
     is_whole = [block.guard == Guard.BUDGET_CLUSTER and block.observed >= 1.0 for block in left]
     if code is ExitCode.ISOLATION_BLOCKED and left and all(is_whole):
         groups = escape(named([block.subject for block in left]))
-        return f"IACE never isolates a whole group. Look for a cause that the servers of {groups} share."
+        terms = vocabulary(record.system)
+        return f"IACE never isolates a whole {terms.group}. Look for a cause that the {terms.node}s of {groups} share."
     failed = [check.name for result in record.phases if result.phase is Phase.PHASE_II for check in result.failed()]
     if code is ExitCode.PHASE_II_FAILED and all(name.startswith("kpi.") for name in failed):
         return str(texts()["next_steps"][code.name]["ledger_intact"])
@@ -465,7 +477,13 @@ def _refusals(record: RunRecord) -> Iterator[str]:
     rows = [("what", "why", "times")]
     for refused in sorted(record.refusals.values(), key=lambda refused: -refused.count):
         refusal = refused.latest
-        rows.append((refused_action(refusal.rule, [refusal.subject]), why_refused(refusal), str(refused.count)))
+        rows.append(
+            (
+                refused_action(refusal.rule, [refusal.subject]),
+                why_refused(refusal, vocabulary(record.system)),
+                str(refused.count),
+            )
+        )
     yield from markdown_table(rows)
 
 

@@ -455,6 +455,7 @@ _FIELDS: Mapping[str, Callable[[Any], object]] = {
     "remaining": lambda subject: subject.remaining,
     "remaining_text": lambda subject: subject.clause("remaining"),
     "end_remaining": lambda subject: subject.clause("end_remaining"),
+    "symptom": lambda subject: subject.view.findings.symptom(subject.index),
     "score": lambda subject: subject.view.findings.shown_score(subject.index),
     # What keeps it in its state.
     "errors_moved": lambda subject: errors_moved(*subject.server.moved_errors),

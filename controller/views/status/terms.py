@@ -118,15 +118,15 @@ def _costs(status: DaemonStatus) -> Iterator[str]:
 
 def _gravity(status: DaemonStatus) -> Iterator[str]:
     policy, view = status.policies.common, status.view
-    yield f"limit: |g| above {policy.gravity_critical:g} for {policy.confirm_ticks} ticks in a row"
+    yield f"limit: a gravity above {policy.gravity_critical:g} for {policy.confirm_ticks} ticks in a row"
     gravity = np.zeros(0) if view is None else np.where(view.active, view.findings.shown_scores(), math.nan)
     if view is None or np.isnan(gravity).all():
-        yield "no node in service has enough evidence for a |g| yet"
+        yield "no node in service has enough evidence for a gravity yet"
     else:
         worst = int(np.nanargmax(gravity))
         node = view.topology.nodes[worst]
         if view.findings.reported_gravity(worst) is None:
-            yield f"highest |g| in service now: {gravity[worst]:.2f}, of {node}"
+            yield f"highest gravity in service now: {gravity[worst]:.2f}, of {node}"
         else:
             yield f"worst node in service now: {node}; {view.findings.reason(worst)}"
     isolated = status.decided.in_state(ServerState.ISOLATED)

@@ -98,6 +98,7 @@ class Meter:
         self.avoidable = AvoidableRequests(spared or SparedEstimate())
         self.out_since_s: dict[str, float] = {}
         self.ticks_missed = {TICK: 0}
+        self._is_plant_lost = False
         self.plant_requests = Stopwatch()
         self.ticks = Stopwatch()
         self.plant_up: bool | None = None
@@ -108,6 +109,7 @@ class Meter:
 
     def tick(self, observation: Observation, assessment: Assessment) -> None:
         """Count what one tick brought."""
+        self._is_plant_lost = False
         self.avoidable.tick(observation, assessment)
         if observation.fleet is not None and assessment.findings is not None:
             for signal in assessment.findings.names:  # those of a balancer's counters are not in the configuration
@@ -129,6 +131,7 @@ class Meter:
 
     def event(self, event: Event) -> None:
         """Update the counters for an event."""
+        self._is_plant_lost |= event.kind is EventKind.PLANT_LOST
         isolation = self._history.apply(event)
         self.avoidable.update(event, isolation)
         data = event.data
@@ -184,7 +187,8 @@ class Meter:
             point = round((now_s - grid_s) / interval_s)
             grid_s = min(grid_s, now_s - point * interval_s)  # the earliest start so far determines the schedule
             self.tick_lag_s = now_s - grid_s - point * interval_s
-            self.ticks_missed[TICK] += max(0, point - last - 1)
+            if not self._is_plant_lost:  # a tick then waits for it in vain, which has its own alert
+                self.ticks_missed[TICK] += max(0, point - last - 1)
             last = point
             tick()
 

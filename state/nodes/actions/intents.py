@@ -48,10 +48,7 @@ def isolate(candidate: Candidate, benefit: EffectWatch) -> None:
     ttl_s = candidate.policy.time_limit_s(backoff_s, tick_s) if order.for_s is None else order.for_s
     score = candidate.score if math.isfinite(candidate.score) else 0.0  # the journal holds finite numbers only
     key = f"isolate-{draft.state.actions + 1}"
-    reason = order.reason or _fault_text(candidate)
-    if not reason:
-        ticks = int(situation.evidence.detector.nodes.bad[index])
-        reason = f"|g| {score:.2f} above {candidate.policy.gravity_critical:g} for {ticks} ticks"
+    reason = order.reason or _fault_text(candidate) or f"it {view.findings.symptom(index)}"
     draft.record(
         EventKind.ISOLATION_INTENDED,
         key=key,

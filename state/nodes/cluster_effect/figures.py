@@ -6,7 +6,7 @@ from statistics import fmean
 import numpy as np
 
 from metrics.cluster_work import ClusterWork, WorkTick, WorkWindow
-from metrics.findings import SERVICE_COMPONENT
+from metrics.figures import SERVICE_COMPONENT
 from metrics.observation import Floats
 from state.governor_inputs import NodeView
 from state.journal.cluster_records import ClusterFigures

@@ -117,10 +117,10 @@ def test_status_does_not_call_a_cluster_with_a_bad_node_healthy(daemon, capsys):
 @pytest.mark.parametrize(
     ("fields", "expected"),
     [
-        ({"bad": 1}, "1 worse than their peers: n3; highest |g| of a node 2.5, limit 1.5"),
+        ({"bad": 1}, "1 worse than their peers: n3; highest gravity of a node 2.5, limit 1.5"),
         ({"unseen": 1}, "1 without measurements: n3"),
         ({"out": 1}, "1 out of service: n3"),
-        ({"out": 1, "at_fault": True}, "1 out of service: n3; |g| of the cluster 0.25, limit 1.5"),
+        ({"out": 1, "at_fault": True}, "1 out of service: n3; gravity of the cluster 0.25, limit 1.5"),
     ],
 )
 def test_status_states_the_gravity_of_what_is_bad(daemon, capsys, fields, expected):

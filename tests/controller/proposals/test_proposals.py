@@ -312,7 +312,7 @@ def test_nodes_with_the_same_cause_are_one_proposal(healthy_run):
     isolate(healthy_run, "n77", k=0.0, q=2.5)
     service, direction = of_kind(proposals(healthy_run), "node")
     assert service["title"] == "Repair n00, n01, n02, n03, n04 and 25 more"
-    assert service["summary"].startswith("30 nodes were isolated, mainly for their service (|g| 2: n00, n01")
+    assert service["summary"].startswith("30 nodes were isolated, mainly for their service (gravity 2: n00, n01")
     assert [item["node"] for item in service["evidence"]["isolations"]] == [f"n{number:02}" for number in range(30)]
     assert direction["title"] == "Repair n77"
     assert "was still isolated at the end, until 1200 s" in direction["summary"]

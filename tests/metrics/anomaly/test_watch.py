@@ -55,7 +55,7 @@ class Watched:
             status = H if limit is None else limit.status(value)
             verdicts[name] = KpiVerdict(name, value, status, (persistent or {}).get(name, H))
         gravity = np.array([3.0 if node in bad else 0.2 for node in NODES.nodes])
-        reading = SimpleNamespace(score=gravity, shown_score=gravity.item, reason=lambda _node: None)
+        reading = SimpleNamespace(score=gravity, shown_score=gravity.item, reason=lambda _node: None, symptom=str)
         self.reported = list(self.watch.of_kpis(verdicts, Scores(unusual or {}), self.now_s))
         if self.nodes:
             self.reported += self.watch.of_wells(NODES, reading, gravity > 1.5, self.now_s)

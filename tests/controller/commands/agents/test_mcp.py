@@ -433,7 +433,7 @@ def test_a_backtest_has_the_changed_decisions(agent):
     assert (reply["verdict"], reply["cost_node_s_after"]) == ("worse", 60.0)
     isolation = reply["only_before"][1]
     assert (isolation["at_s"], isolation["kind"], isolation["subject"]) == (42.0, "ISOLATION_INTENDED", "node-3")
-    assert isolation["reason"] == "|g| 1.70 above 1.5 for 3 ticks"
+    assert isolation["reason"] == "it has a gravity of 1.70"
     assert (reply["only_after"], reply["only_after_total"]) == ([], 0)
     assert reply["same_configuration_as_daemon"] is None
     assert reply["not_applied"]

@@ -92,7 +92,7 @@ def test_the_report_names_gains_objections_and_limits():
     text = console.file.getvalue()
     assert "Bad requests that this spared clients: 300 at web1" in text
     assert "undid 1 of 1 isolation within 15 min:\n  once: a load test" in text
-    assert text.count("2 servers of its group must stay in service") == 1
+    assert text.count("too few other servers would be left") == 1
 
 
 def test_the_report_names_harm_and_claims_no_benefit_then():

@@ -246,7 +246,7 @@ def test_server_that_will_be_deleted_is_not_said_to_return():
 
 def test_a_cluster_is_described_in_its_own_terms():
     """A QECS cluster has clusters and |g|."""
-    assert vocabulary("qecs 1.5").gravity == "|g|"
+    assert vocabulary("qecs 1.5").gravity == "gravity"
     assert vocabulary("qecs 1.5").sizes(50, 7) == "50 nodes in 7 clusters"
     assert vocabulary("fleet").sizes(8, 1) == "8 servers in 1 group"
 

@@ -250,7 +250,7 @@ def test_the_advice_for_a_bad_group_does_not_depend_on_the_words_of_the_cause(he
         dataclasses.replace(healthy_run.events[-1], event=Event(E.ISOLATION_BLOCKED, 541.0, data))
     )
     healthy_run.outcome = Outcome(ExitCode.ISOLATION_BLOCKED, ("other words",), blocked_subjects=subjects)
-    assert ("servers of c2 share" in advice(healthy_run, daemon=False)) is is_named
+    assert ("nodes of c2 share" in advice(healthy_run, daemon=False)) is is_named
 
 
 def test_junit_is_valid_with_any_text(healthy_run):
@@ -272,7 +272,7 @@ def test_the_report_starts_with_the_verdict(eventful_run, written):
     )
     assert "| n07 | c1 | 3.25 | \\|g\\| 3.25 above 1.5 for 3 ticks | 330 s | 331 s | 411 s |" in page
     assert "self-test: IACE made this node fail on purpose" in page
-    assert "| n08 not isolated | 43 % of the servers of its group would be out of service, but only 33 %" in page
+    assert "| n08 not isolated | 43 % of the nodes of its group would be out of service, but only 33 %" in page
     assert "Still isolated: n07 (until 1430 s)" in page
     assert "rolled back: no improvement" in page
     assert next_step(ExitCode.ISOLATION_BLOCKED, daemon=False) in page

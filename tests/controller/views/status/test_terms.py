@@ -82,7 +82,9 @@ def test_terms_have_values_limits_and_the_latest_action(tmp_path, monkeypatch):
         governed.until(lambda: governed.node()["status"] == "isolated", 60)
         wells = explain("gravity well")
         assert wells["events"][-1]["text"] == "node-0003 is isolated (verified)"
-        assert {"limit: |g| above 1.5 for 3 ticks in a row", "isolated now: node-0003"} <= set(wells["term"]["facts"])
+        assert {"limit: a gravity above 1.5 for 3 ticks in a row", "isolated now: node-0003"} <= set(
+            wells["term"]["facts"]
+        )
         assert all(shown(explain(name)) for name in terms())
         assert explain("gas").keys() >= {"kpi", "problems"}  # an exact name keeps its own answer
     finally:
