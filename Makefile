@@ -20,7 +20,7 @@ help:  ## list the targets
 	@sed -n '/^[a-z-]*:.*## /{s/:.*## */            /;s/^\(.\{12\}\) */  make \1/;p;}' $(firstword $(MAKEFILE_LIST))
 
 run: $(VENV)/installed  ## govern the embedded cluster through all phases, with a faulty node; or iace run ARGS
-	@$(BIN)/iace run $(or $(ARGS),$(if $(wildcard iace.toml),,--scenario byzantine-node))
+	@$(BIN)/iace run $(or $(ARGS),--scenario byzantine-node $(if $(wildcard iace.toml),--config /dev/null --data-dir .iace/demo))
 
 stack:  ## start docker-compose.yml: a cluster, IACE, Prometheus, Alertmanager, InfluxDB, Grafana
 	@$(PYTHON) deploy/compose/start.py

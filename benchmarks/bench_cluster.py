@@ -7,8 +7,6 @@ its own copy of the cluster with the same seed. The exit code is 1 if a run has 
     python benchmarks/bench_cluster.py                    # one round: each kind of fault, weak and strong
     python benchmarks/bench_cluster.py --rounds 30 --first-seed 40000 --results FILE    # the whole matrix
     python benchmarks/bench_cluster.py --oracle --rounds 5    # healing beside an oracle, see `oracle.py`
-    python benchmarks/bench_cluster.py --oracle --noisy-sensors    # the same with a tenth of the sensors noisy
-    python benchmarks/bench_cluster.py --combined         # pairs of faults, and faults that end
 
 Finished cases are in FILE, and are not repeated, so that an interrupted benchmark continues. With --save, only
 those of the same commit count. Seeds from 40000 on are reserved for measuring: nothing is tuned on them.
@@ -18,9 +16,7 @@ after its fault, unless a phase fails.
 
 With --oracle, the clusters have 10 or 50 nodes. In half of them the coupling, noise and prices are up to 40 % off the
 model, and parameters apply up to six ticks late. A cluster that fails a phase before its fault is replaced by another.
-The violation is averaged over 300 ticks, and a cluster is *worse off* if its violation is over 0.001 higher. Noisy
-sensors get a noise of 0.5 to 1.2 rad, up to 30 ticks before the fault. The violation follows the published KPIs, so it
-includes that noise, for the oracle too. With --combined, a transaction is *lost* if it is shed or invalid.
+The violation is averaged over 300 ticks, and a cluster is *worse off* if its violation is over 0.001 higher.
 """
 
 from __future__ import annotations
@@ -42,8 +38,7 @@ import numpy as np
 
 from metrics.observation import SIGNAL_NAMES, NodeSignals
 from qecs.cluster import Cluster
-from testbed.cluster.combinations import combined_cases, combined_table, finish_combined
-from testbed.cluster.faults import KINDS, NO_FAULT, NOISY_SENSORS, Case, Part, Time, matrix
+from testbed.cluster.faults import KINDS, NO_FAULT, Case, Part, Time, matrix
 from testbed.cluster.oracle import contest, kinds_table, oracle_cases, oracle_table
 from testbed.cluster.runs import History, run_case
 from testbed.cluster.verdicts import Ending, Result, ending, first_isolations, measure, mistakes, unhealthy_ticks
@@ -218,7 +213,7 @@ def wrong_table(finished: Sequence[Finished]) -> Iterator[Sequence[object]]:
 
 def compare_with_oracle(options: argparse.Namespace) -> int:
     """Print the tables of healing; returns 1 if IACE has left a cluster collapsed that the oracle holds."""
-    rows = oracle_cases(options.first_seed, options.rounds, NOISY_SENSORS if options.noisy_sensors else "")
+    rows = oracle_cases(options.first_seed, options.rounds)
     cases = [row for row in rows if row[0].kind in (options.kind or KINDS)]
     contests = []
     with ProcessPoolExecutor(options.jobs) as pool:
@@ -229,19 +224,8 @@ def compare_with_oracle(options: argparse.Namespace) -> int:
             )
             print(f"{len(contests)}/{len(cases)}: {outcome.case}: {scores}", file=sys.stderr, flush=True)
     tables = {"oracle": oracle_table(contests, options.rounds), "kinds": kinds_table(contests)}
-    figures.publish("healing_noisy" if options.noisy_sensors else "healing", tables, options.save)
+    figures.publish("healing", tables, options.save)
     return int(any(outcome.iace.is_collapsed and not outcome.oracle.is_collapsed for outcome in contests))
-
-
-def combine_faults(options: argparse.Namespace) -> int:
-    """Print the table of pairs of faults, and of faults that end; returns 1 if a run has ended wrongly."""
-    cases = [
-        case for case in combined_cases(options.first_seed, options.rounds) if case.kind in (options.kind or KINDS)
-    ]
-    with ProcessPoolExecutor(options.jobs) as pool:
-        finished = list(pool.map(finish_combined, cases))
-    figures.publish("cluster_combined", {"losses": combined_table(finished)}, options.save)
-    return int(any(run.mistakes for run in finished))
 
 
 def main() -> int:
@@ -252,16 +236,9 @@ def main() -> int:
     parser.add_argument("--kind", nargs="+", choices=(NO_FAULT, *KINDS), metavar="NAME", help="default: all")
     parser.add_argument("--jobs", type=int, default=os.cpu_count() or 1, help="processes")
     parser.add_argument("--results", type=Path, metavar="FILE", help="keeps the figures of every finished case")
-    instead = parser.add_mutually_exclusive_group()
-    instead.add_argument("--oracle", action="store_true", help="compare healing with an oracle instead")
-    instead.add_argument("--combined", action="store_true", help="run pairs of faults, and faults that end, instead")
-    parser.add_argument("--noisy-sensors", action="store_true", help="with --oracle: a tenth of the sensors is noisy")
+    parser.add_argument("--oracle", action="store_true", help="compare healing with an oracle instead")
     figures.add_save_option(parser)
     options = parser.parse_args()
-    if options.noisy_sensors and not options.oracle:
-        parser.error("--noisy-sensors needs --oracle")
-    if options.combined:
-        return combine_faults(options)
     if options.oracle:
         return compare_with_oracle(options)
     cases = [case for case in matrix(options.first_seed, options.rounds) if case.kind in (options.kind or [case.kind])]

@@ -9,6 +9,7 @@ GNU time. `bench_logs.py` compares a large log with GoAccess.
 
 import argparse
 import compileall
+import http.server
 import random
 import sys
 import tempfile
@@ -20,7 +21,7 @@ from pathlib import Path
 
 import figures
 import numpy as np
-from bench_year import PACKAGES, Installation, Receiver
+from installation import Installation
 
 from testbed.real.served import ServedHttp
 from testbed.simulated.aged_directory import DAY_S, Age, write_aged
@@ -28,6 +29,7 @@ from testbed.simulated.log_lines import ZERO_S, Request, log_text
 
 Row = list[str]
 
+PACKAGES = ("controller", "metrics", "state", "qecs")
 RUNS = 3
 TABLE_SERVERS = 100
 TABLE_STEP_S = 15
@@ -37,6 +39,16 @@ NODES = 5000
 SCRAPE_S = 5
 SCRAPES = 8
 QUESTIONS = 10
+
+
+class Receiver(http.server.BaseHTTPRequestHandler):
+    """Accepts every message."""
+
+    def do_POST(self) -> None:
+        """Read it, and answer without content."""
+        self.rfile.read(int(self.headers["Content-Length"]))
+        self.send_response_only(204)
+        self.end_headers()
 
 
 def write_table(path: Path, seed: int) -> None:
@@ -114,12 +126,12 @@ def history_mb(iace: Installation, days: int) -> float:
 
 def _busy_ms(iace: Installation, path: str, times: int, pause_s: float = SCRAPE_S) -> float:
     """The daemon's CPU time while a path is read so many times, with its ticks."""
-    before = iace.daemon_cost()
+    before_s = iace.daemon_cpu_s()
     for _ in range(times):
         with urllib.request.urlopen(iace.url + path, timeout=60) as answer:  # noqa: S310 - our own daemon
             answer.read()
         time.sleep(pause_s)
-    return 1000.0 * (iace.daemon_cost().cpu_s - before.cpu_s)
+    return 1000.0 * (iace.daemon_cpu_s() - before_s)
 
 
 def _row(title: str, values: Sequence[float], form: str) -> Row:

@@ -2,7 +2,7 @@
 
     figures.add_save_option(parser)
     ...
-    figures.publish("recovery", {"times": rows}, options.save)
+    figures.publish("logs", {"times": rows}, options.save)
 
 The file also has the command, the commit, the date and the hardware. `make docs` copies its tables into the manual.
 """

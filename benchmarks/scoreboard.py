@@ -9,7 +9,7 @@
     python benchmarks/scoreboard.py --days 20 --seed 5000 --only 5017 --between 13 14  # run an hour of it again
 
 Fleets with queues try the rules for capacity. Situations of the audit add sessions, clients, people and restarts, and
-check IACE's claims. docs/results/scoreboard.md defines the figures. The exit code is 1 if IACE is rejected: by the
+check IACE's claims. README.md next to it defines the figures. The exit code is 1 if IACE is rejected: by the
 limits in `testbed/scoreboard/totals.py`, or because a figure is clearly worse than that of the other commit. Days
 have their own limits, in `testbed/scoreboard/days/totals.py`.
 """

@@ -1,6 +1,6 @@
 """Computes averages of figures over ticks or nodes: exponential moving ones that skip gaps, and medians.
 
-A moving average follows x̄ += (x − x̄)/τ a tick, EWMA_τ in docs/qecs/model.md section 1.
+A moving average follows x̄ += (x − x̄)/τ a tick, EWMA_τ in docs/reference/model.md section 1.
 """
 
 import math

@@ -2,7 +2,7 @@
 
 Alerts with their rules for Prometheus, the report and the documentation are generated from it. A KPI with limits has
 a *healthy* limit (outside it the KPI is unhealthy), and some also a *critical* one. Healthy systems breach limits for
-single ticks at N = 5 (docs/qecs/model.md section 4), so verdicts require persistence: see `Persistence`.
+single ticks at N = 5 (docs/reference/model.md section 4), so verdicts require persistence: see `Persistence`.
 """
 
 from __future__ import annotations
@@ -279,7 +279,7 @@ class Persistence:
 
     A healthy system breaches its limits for single ticks, but not for half a window.
 
-    Source: docs/qecs/model.md section 4: at N = 5 a KPI is unhealthy in 1 % of all ticks.
+    Source: docs/reference/model.md section 4: at N = 5 a KPI is unhealthy in 1 % of all ticks.
     """
 
     def __init__(self, kpi: Kpi, window: int) -> None:

@@ -16,7 +16,7 @@ PARAMETER_BOUNDS: Mapping[str, tuple[float, float]] = {
 class Parameters(Mapping[str, float]):
     """The values of a system's parameters, by name; immutable. `parameters | {"alpha": 0.5}` has another value.
 
-    The constructor gives the four of a QECS cluster (docs/qecs/model.md section 1), and `of` any others.
+    The constructor gives the four of a QECS cluster (docs/reference/model.md section 1), and `of` any others.
     """
 
     __slots__ = ("_hash", "_values")

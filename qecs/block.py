@@ -219,7 +219,7 @@ def verified(blocks: Iterable[Block]) -> Iterator[Block]:
     """Yield the blocks of a chain, each verified. Raises LedgerCorruptError, which names the height of a false one.
 
     This needs no knowledge of the protocol. Whether emission and burn follow its laws is for an external auditor to
-    recompute, see docs/qecs/model.md. If the body is no longer held, only the header is checked.
+    recompute, see docs/reference/model.md. If the body is no longer held, only the header is checked.
     """
     previous = None
     for block in blocks:

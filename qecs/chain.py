@@ -2,7 +2,7 @@
 
 The chain is append-only (`qecs.block` defines its bytes). The ledger accepts only ticks that conserve tokens:
 `supply' = supply + emission - burn`. Whether emission and burn follow the protocol's laws is for an auditor to
-recompute, see docs/qecs/model.md section 7.
+recompute, see docs/reference/model.md section 7.
 
 Headers, the genesis body and commit blocks are kept permanently. With a limit K on the bodies of ticks, older ones are
 deleted every K ticks, so that between K and 2 K are kept; `balances` stays exact because they are added up before.

@@ -8,7 +8,7 @@ From an existing ledger the cluster resumes balances, tick and emission; phases,
 Equal seeds give equal histories, because each random draw is named by (seed, stream, tick), see `qecs.noise`. Not
 thread-safe: callers that share a cluster between threads need a lock.
 
-Source: docs/qecs/model.md sections 1 and 2.
+Source: docs/reference/model.md sections 1 and 2.
 """
 
 from __future__ import annotations

@@ -4,7 +4,9 @@ A node is coupled to the mean field of its cluster (K1) and to that of the syste
 the beacon. Coupling costs effort, and effort is limited to a share of the *offered* load (a limit in terms of commits
 could spiral down: less coupling, less coherence, fewer commits, still less coupling).
 
-Pure: the tick and the noise are arguments, nothing is read or written elsewhere. Source: docs/qecs/model.md section 1.
+Pure: the tick and the noise are arguments, nothing is read or written elsewhere.
+
+Source: docs/reference/model.md section 1.
 """
 
 from __future__ import annotations

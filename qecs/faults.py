@@ -1,7 +1,7 @@
 """Defines faults, and computes their effects over time.
 
 Faults come from scenario files and over HTTP, so every field is checked strictly against the table `RULES`, and one
-error lists all problems. `qecs.cluster` starts and ends them. Source: docs/qecs/model.md section 5.
+error lists all problems. `qecs.cluster` starts and ends them. Source: docs/reference/model.md section 5.
 """
 
 from __future__ import annotations
@@ -328,7 +328,7 @@ def combined(faults: Iterable[tuple[Placed, float]], nodes: int, noise: Noise) -
 
     The nodes that a fault hits are drawn once, when it is injected.
 
-    Source: docs/qecs/model.md section 5.
+    Source: docs/reference/model.md section 5.
     """
     effects = Effects(nodes)
     for placed, level in faults:

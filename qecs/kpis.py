@@ -5,7 +5,7 @@ would look like evidence. An exponential moving average counts as filled after i
 undefined at the moment (a cost per commit without commits) is NaN as well.
 
 Left out: KPIs that depend on the gravity field, which only the controller computes.
-Source: docs/qecs/model.md section 2.
+Source: docs/reference/model.md section 2.
 """
 
 from __future__ import annotations

@@ -18,7 +18,7 @@ T = TypeVar("T", np.float64, np.complex128)
 
 
 def default_clusters(nodes: int) -> int:
-    """Number of clusters for `nodes` nodes, M. Source: docs/qecs/model.md section 1."""
+    """Number of clusters for `nodes` nodes, M. Source: docs/reference/model.md section 1."""
     return max(1, min(nodes // 5, round(math.sqrt(nodes))))
 
 

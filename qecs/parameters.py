@@ -21,7 +21,7 @@ BOUNDS: Mapping[str, tuple[float, float]] = {
 
 @dataclass(frozen=True, slots=True)
 class Parameters:
-    """The tunable parameters. Source: docs/qecs/model.md section 1.
+    """The tunable parameters. Source: docs/reference/model.md section 1.
 
     Raises:
         InvalidRequestError: a value is not a number or is out of `BOUNDS`; the message lists all of them.

@@ -4,9 +4,10 @@ Transactions are only counted, in one integer queue per node. An attempt is more
 phase is to 0. All amounts are integers; what rounding down leaves over goes to one random node, so that nothing is
 lost.
 
-Source: docs/qecs/model.md section 1. Arrivals are Poisson by inversion of a normal (M. Giles, "Algorithm 955", ACM TOMS
-42, 2016, first-order Cornish-Fisher terms): one normal for each node whatever its rate, which a rejection sampler
-cannot offer. The total variation distance to the exact distribution is 2e-4 at rate 20 and 2e-3 at rate 5.
+Source: docs/reference/model.md section 1. Arrivals are Poisson by inversion of a normal (M. Giles, "Algorithm 955",
+ACM TOMS 42, 2016, first-order Cornish-Fisher terms): one normal for each node whatever its rate, which a rejection
+sampler cannot offer. The total variation distance to the exact distribution is 2e-4 at rate 20 and
+2e-3 at rate 5.
 """
 
 from __future__ import annotations
@@ -201,7 +202,7 @@ def wanted_emission(inputs: EmissionInputs) -> float:
     the present one it would grow exponentially. The fraction that rounding down leaves over is carried to the next
     tick.
 
-    Source: docs/qecs/model.md section 1.
+    Source: docs/reference/model.md section 1.
     """
     if inputs.coherence_30 <= inputs.gas_target:
         return inputs.carry

@@ -2,7 +2,7 @@
 
 Amounts. The sender is debited `amount`. The fee is one hundredth of it, floored; half of the fee, floored, is burned.
 The other half rewards the receiver as the relay of the transaction, so that the receiver is credited `amount - burned`
-(1000 tokens: fee 10, burned 5, credited 995, as in docs/qecs/model.md section 1). A transaction mints nothing.
+(1000 tokens: fee 10, burned 5, credited 995, as in docs/reference/model.md section 1). A transaction mints nothing.
 
 Accounts are node ids, whose balance is the node's own, and guest accounts of any other name, which start at 0. A name
 that looks like a node id but is not one is refused as a probable typing error. A sender cannot be its own receiver:

@@ -182,7 +182,7 @@ SOURCE_NAMES = {"counters": "counters", "log": "log", "prometheus": "Prometheus"
 # Limits that follow from what a source shows, and have no row in the table of situations.
 FURTHER_LIMITS = (
     ("any", "A fault that all servers share, such as a slow database, is reported, but no server is drained."),
-    ("any", "In a [nearly full service](capacity.md), a slow server is hard to tell from a long queue."),
+    ("any", "In a [nearly full service](../capacity.md), a slow server is hard to tell from a long queue."),
     ("counters", "Where durations vary widely, their mean often hides a server that is twice as slow."),
     ("counters, log", "Errors of GraphQL, and of gRPC behind HAProxy, have status 200. Count them in Prometheus."),
     ("counters, log", "A fault on a rare route is lost among other requests. Prometheus finds it by a route's label."),

@@ -392,7 +392,8 @@ class HealingSettings(Section):
     enabled: bool = True
     """Whether trials are made."""
     auto_apply: bool | None = None
-    """Whether Phase IV applies its corrections itself. Not set: yes on `embedded`, no elsewhere."""
+    """Whether Phase IV also applies its own proposals. Healing while governing does not depend on this. Not set: yes
+    on `embedded`, no elsewhere."""
     preventive: bool | None = None
     """Whether trials are also made while all KPIs are within their limits, to keep margins, save cost or bring
     the supply back to its start. A supply that runs away is corrected in any case. Not set: yes on `embedded`,

@@ -1,6 +1,6 @@
 """Estimates the effect of a change on each KPI, with its interval, confidence and method.
 
-There are two methods, never mixed: the gray box, which predicts the KPIs under other couplings (docs/qecs/model.md
+There are two methods, never mixed: the gray box, which predicts the KPIs under other couplings (docs/reference/model.md
 section 6), and backtests of this run's own telemetry, for settings (docs/logs.md).
 A KPI that the method does not cover is marked as not estimated.
 

@@ -1,7 +1,7 @@
 """Says how far the truth may be from what the gray box estimates for a setting that is not in force.
 
 The model errs by a factor of the *loss*, which is 1 − coherence, 1 − GAS, or I_eff. The factor grows with I_eff,
-because the model leaves out slipping phases and backlogs. `bench_proposals.py` counts how often the ranges hold.
+because the model leaves out slipping phases and backlogs.
 """
 
 from collections.abc import Mapping

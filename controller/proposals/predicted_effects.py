@@ -15,7 +15,7 @@ from metrics.parameters import Parameters
 from state.healing.declarations import SMOOTHING_TICKS, Limits
 
 LATE_TICKS = 30  # a KPI outside its limits for as long is considered persistently outside
-MODEL_ERROR = 0.003  # error of a prediction in lock: docs/qecs/model.md section 6
+MODEL_ERROR = 0.003  # error of a prediction in lock: docs/reference/model.md section 6
 MOVEMENT_SHARE = 0.15  # of a KPI's loss; it moves so far by itself until a trial has been measured
 GAIN_MIN = 0.0007  # of the objective, beyond the model's errors
 PREDICTED = ("coherence", "gas", "action_cost")

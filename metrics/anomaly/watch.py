@@ -340,7 +340,7 @@ class Recomputation:
     Assumptions: normal demand and cost of synchronisation, which no plant reports, so the tolerance on the cost is
     wide.
 
-    Source: docs/qecs/model.md sections 1 and 2.
+    Source: docs/reference/model.md sections 1 and 2.
     """
 
     def __init__(self) -> None:

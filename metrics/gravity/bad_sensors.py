@@ -5,7 +5,7 @@ between that share and the one that its reading implies, in units of what chance
 sensor is bad if its error is several times as large as chance, and as the error of the best third of all sensors. So a
 fault of all sensors singles out none: `sensor_check.py` detects that.
 
-Source: docs/qecs/model.md section 5.
+Source: docs/reference/model.md section 5.
 """
 
 import math

@@ -7,7 +7,7 @@ been above its usual value for a while, a node is *drifting* if it attempts its 
 of phase is then all that is wrong with it. The same holds while the cluster is *out of lock*: the median node has to
 retry much of its work, so the phases slip, and it is chance which node is the worst.
 
-Left out: what is done about it, which the governor decides. O(N) per tick. Source: docs/qecs/model.md section 3.
+Left out: what is done about it, which the governor decides. O(N) per tick. Source: docs/reference/model.md section 3.
 """
 
 import math

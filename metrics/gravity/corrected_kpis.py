@@ -1,6 +1,6 @@
 """Computes coherence and GAS from the good phase sensors alone, while the published figures include bad or silent ones.
 
-Source: docs/qecs/model.md sections 2 and 5.
+Source: docs/reference/model.md sections 2 and 5.
 """
 
 import math

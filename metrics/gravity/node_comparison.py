@@ -23,7 +23,7 @@ healthy. Left out: what is done about a well, which the governor decides.
 A node without usable signals is left out of every sum, keeps its averages and is not trusted in that tick. An isolated
 node has weight 0 and is measured as if it had been re-added. O(N) per tick.
 
-Source: docs/qecs/model.md section 3.
+Source: docs/reference/model.md section 3.
 """
 
 import math

@@ -10,10 +10,11 @@ different nodes do not cancel). It is taken from the phases as reported and agai
 and the smaller counts: a bias common to all sensors changes no relative phase, hence no |g|, and is no reason to hold
 back.
 
-Assumption: attempts succeed as docs/qecs/model.md section 1 says. For a plant without nodes the published C_svc − C is
-used. Left out: the response to doubtful sensors, which the governor decides.
+Assumption: attempts succeed as docs/reference/model.md section 1 says. For a plant without nodes the published
+C_svc − C is used. Left out: the response to doubtful sensors, which the governor decides.
 
-Source: docs/qecs/model.md sections 1 and 5. This D takes the place of C_svc − C, which static errors at N = 5 escape.
+Source: docs/reference/model.md sections 1 and 5. This D takes the place of C_svc − C, which static errors at N = 5
+escape.
 """
 
 import cmath

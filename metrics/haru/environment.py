@@ -6,12 +6,12 @@ to tick noise, so a step of the frequencies affects a single tick only. The flow
 imbalance and the cost κ of synchronisation: what remains of I_eff after all other terms. While effort is at I_lim, the
 plant's λ_opt shows how much coupling its limiter withholds; without that KPI, κ is underestimated by this amount.
 
-Assumptions: reported phases are true, and the plant's coupling law and costs are those of docs/qecs/model.md. A tick
-after a gap, nodes without a finite phase and isolated nodes are not learned from. After a restart of the plant, and
+Assumptions: reported phases are true, and the plant's coupling law and costs are those of docs/reference/model.md.
+A tick after a gap, nodes without a finite phase and isolated nodes are not learned from. After the plant restarts, and
 with other nodes, all begins anew. Doubted evidence is a gap, and the ticks shortly before it are forgotten, because a
 doubt shows only in averages. After a step of frequencies or noise, only the ticks since then count.
 
-Source: docs/qecs/model.md section 6, steps 1 to 3.
+Source: docs/reference/model.md section 6, steps 1 to 3.
 """
 
 import math

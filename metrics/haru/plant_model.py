@@ -11,10 +11,10 @@ so later: after a step of the environment it has a backlog, which the model of a
 reason to heal it.
 
 Assumptions: phases are locked, frequencies are normally distributed, and the plant's coupling law and costs are those
-of docs/qecs/model.md section 1. Left out: transients, the ledger, single bad nodes, and whatever the smoothed
+of docs/reference/model.md section 1. Left out: transients, the ledger, single bad nodes, and whatever the smoothed
 difference between prediction and measurement (`Bias`) does not carry over from the present couplings to the candidates.
 
-Pure functions of values; any shape of candidates, elementwise. Source: docs/qecs/model.md sections 1, 4 and 6.
+Pure functions of values; any shape of candidates, elementwise. Source: docs/reference/model.md sections 1, 4 and 6.
 """
 
 import math

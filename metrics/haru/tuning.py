@@ -1,6 +1,6 @@
 """Rates a setting in an identified environment, and finds the α that keeps the supply constant.
 
-These are pure functions of frozen values. Source: docs/qecs/model.md section 6.
+These are pure functions of frozen values. Source: docs/reference/model.md section 6.
 """
 
 import math

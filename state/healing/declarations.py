@@ -27,7 +27,7 @@ TUNABLE_KPIS: Mapping[str, tuple[str, ...]] = {
 }
 SUPPLY_KPI = "delta_entropy"  # it includes the change of the supply, which α alone controls
 DELTA_ENTROPY_MAX = 0.002
-ENTROPY_WEIGHT = 5.0  # in the objective J: docs/qecs/model.md section 2
+ENTROPY_WEIGHT = 5.0  # in the objective J: docs/reference/model.md section 2
 ALPHA_MIN = 0.1  # IACE sets no lower α by itself, so the emission never stops
 
 LOSS_MAX = 100.0

@@ -72,7 +72,7 @@ def _evidence(assessment: Assessment, need: Need, parameters: Parameters | None)
 
 
 def _figures(environment: Environment) -> dict[str, float]:
-    """The identified environment in the units of docs/qecs/model.md section 1."""
+    """The identified environment in the units of docs/reference/model.md section 1."""
     return {
         "omega_rad_s": environment.frequency_spread**0.5,
         "omega_cluster_rad_s": environment.cluster_spread**0.5,

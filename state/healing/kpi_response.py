@@ -6,7 +6,7 @@ measurements best. So a change counts as an effect only as far as the KPI does n
 
 Time is counted in samples. A *position* is a setting of the D parameters, in units of about one step.
 
-Source: docs/qecs/model.md section 6.
+Source: docs/reference/model.md section 6.
 """
 
 import math

@@ -6,7 +6,7 @@ of a fault, and a rhythm. The changes come at uneven intervals, so no rhythm ben
 
 Time is counted in samples.
 
-Source: docs/qecs/model.md section 6.
+Source: docs/reference/model.md section 6.
 """
 
 from collections.abc import Iterator, Sequence

@@ -4,7 +4,7 @@ This module begins each trial. `search_rounds.py` chooses the further steps unti
 promptly, and `search_walk.py` from then on. `search_trim.py` then takes back what has not helped. A slow parameter has
 its trials to itself, so that it is never kept for what the others have done.
 
-Source: docs/qecs/model.md section 6.
+Source: docs/reference/model.md section 6.
 """
 
 import math

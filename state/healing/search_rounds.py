@@ -3,7 +3,7 @@
 In each *round* the search looks at up to two settings for a short time, goes back to the best one, and waits there for
 the response. So a wrong setting does harm for as long as its look has lasted, and not for the whole delay.
 
-Source: docs/qecs/model.md section 6.
+Source: docs/reference/model.md section 6.
 """
 
 from collections import deque

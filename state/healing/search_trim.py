@@ -3,7 +3,7 @@
 A search moves several parameters at once, and its proof covers them only together. So each parameter whose help is in
 doubt gets its earlier value for a short time. It keeps that value unless the KPIs clearly get worse.
 
-Source: docs/qecs/model.md section 6.
+Source: docs/reference/model.md section 6.
 """
 
 from metrics.parameters import Parameters

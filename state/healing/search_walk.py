@@ -3,7 +3,7 @@
 The search takes the small step that promises most for its risk, until none is worth it. It then goes to the best
 setting that it has measured, and *checks* it by a step back and forth.
 
-Source: docs/qecs/model.md section 6.
+Source: docs/reference/model.md section 6.
 """
 
 from metrics.parameters import Parameters

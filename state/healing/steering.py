@@ -2,7 +2,7 @@
 
 Steering goes straight to the best setting of the whole range, and does so again whenever a clearly better one appears.
 
-Source: docs/qecs/model.md section 6.
+Source: docs/reference/model.md section 6.
 """
 
 import math

@@ -4,7 +4,7 @@
 money to serve. Once IACE has changed α, it corrects α until the supply is level, and sets the usual
 value again as soon as that would keep it level.
 
-Source: docs/qecs/model.md section 6, step 6.
+Source: docs/reference/model.md section 6, step 6.
 """
 
 import math

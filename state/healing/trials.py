@@ -6,7 +6,7 @@ estimated, and otherwise with the time before it. After a crash an open trial ca
 Steps and rollbacks name the values that they replace, so that a concurrent manual change stays. A cluster may show
 its writes late, so nothing is concluded from its values while a write may still land; see `pending_writes.py`.
 
-Source: docs/qecs/model.md section 6.
+Source: docs/reference/model.md section 6.
 """
 
 import math

@@ -187,7 +187,7 @@ class _Counter:
 def _broken_limits(status: ControllerStatus) -> Iterator[Condition]:
     """The condition of each KPI that was outside a limit for more than half of its window.
 
-    A healthy system exceeds limits for single ticks (docs/qecs/model.md section 4). Alerting rules judge likewise.
+    A healthy system exceeds limits for single ticks (docs/reference/model.md section 4). Alerting rules judge likewise.
     """
     if status.assessment is None:
         return

@@ -7,9 +7,8 @@ In both, IACE must not lose more transactions than the same cluster loses withou
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from dataclasses import replace
-from statistics import fmean
 from typing import NamedTuple
 
 from qecs.cluster import Cluster
@@ -60,16 +59,6 @@ def finish_combined(case: Case) -> Combined:
     if lost > lost_alone + LOST_MORE_MAX:
         problems.append(f"lost {lost:.1%} of the transactions, against {lost_alone:.1%} without IACE")
     return Combined(case, lost_alone, lost, problems)
-
-
-def combined_table(finished: Sequence[Combined]) -> Iterator[Sequence[object]]:
-    """The lost transactions and the mistakes, by combination."""
-    yield "faults", "runs", "transactions lost without IACE", "with IACE", "what was wrong"
-    for title in dict.fromkeys(run.case.title for run in finished):
-        members = [run for run in finished if run.case.title == title]
-        shares = fmean(run.lost_alone for run in members), fmean(run.lost for run in members)
-        wrong = "; ".join(f"seed {run.case.seed} {text}" for run in members for text in run.mistakes)
-        yield title, len(members), *(f"{100 * share:.1f} %" for share in shares), wrong or "nothing"
 
 
 def _leftovers(run: Run) -> Iterator[str]:

@@ -53,16 +53,13 @@ class Contest(NamedTuple):
     changes: int  # of the parameters by IACE, since the fault
 
 
-def oracle_cases(first_seed: int, rounds: int, beside: str = "") -> Iterator[tuple[Case, bool]]:
-    """In each round every strong fault of the environment twice: in the reference cluster, and in one that differs.
-
-    `beside` is the kind of another fault that each cluster has.
-    """
+def oracle_cases(first_seed: int, rounds: int) -> Iterator[tuple[Case, bool]]:
+    """In each round every strong fault of the environment twice: in the reference cluster, and in one that differs."""
     kinds = [name for name, kind in KINDS.items() if kind.part is Part.ENVIRONMENT]
     rows = itertools.product(range(rounds), enumerate(kinds), (False, True))
     for seed, (number, (position, kind), differs) in enumerate(rows, first_seed):
         nodes = (10, 50)[(number + position) % 2]
-        yield Case(kind, "strong", Time.GOVERNING.value, nodes, "run", seed, beside), differs
+        yield Case(kind, "strong", Time.GOVERNING.value, nodes, "run", seed), differs
 
 
 def contest(case: Case, differs: bool, ticks: int = WINDOW_TICKS) -> Contest:  # noqa: FBT001 - called by `map`

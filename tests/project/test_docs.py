@@ -29,7 +29,7 @@ from testbed.repository import ROOT
 DOCS = ROOT / "docs"
 PARSER = _parser()
 EXIT_CODES = "docs/reference/exit-codes.md"
-PAGES = sorted([*ROOT.glob("*.md"), *DOCS.glob("**/*.md")])
+PAGES = sorted([*ROOT.glob("*.md"), *DOCS.glob("**/*.md"), ROOT / "benchmarks" / "README.md"])
 SOURCES = sorted(
     path for package in ("controller", "metrics", "qecs", "state") for path in ROOT.glob(f"{package}/**/*.py")
 )
@@ -152,7 +152,7 @@ def test_no_page_has_a_banned_word():
     ("page", "content", "words"),
     [
         ("docs/servers.md", "A Trial, nginx' log and nginx's log", {"Trial", "nginx'"}),
-        ("docs/qecs/model.md", "A trial, beside HAProxy at\nits best", {"beside", "at its best"}),
+        ("docs/reference/model.md", "A trial, beside HAProxy at\nits best", {"beside", "at its best"}),
         ("CONTRIBUTING.md", "`make proof` and [a link](proof.md)", set()),
     ],
 )
@@ -257,6 +257,19 @@ def test_the_readme_begins_with_targets_of_make():
             ["make", "--dry-run", line.split()[1]], cwd=ROOT, capture_output=True, text=True, timeout=60, check=False
         )
         assert result.returncode == 0, result.stderr
+
+
+@pytest.mark.process
+@pytest.mark.parametrize(
+    "screen", re.findall(r"```console\n(.*?)```", text("README.md"), re.DOTALL), ids=lambda s: s[7:36]
+)
+def test_the_answers_in_the_readme_are_real(screen, tmp_path):
+    """Each command prints the lines that stand below it."""
+    command, *lines = screen.splitlines()
+    (tmp_path / "examples").symlink_to(ROOT / "examples")
+    arguments = [sys.executable, "-m", "controller", *command.split()[2:]]
+    done = subprocess.run(arguments, cwd=tmp_path, capture_output=True, text=True, timeout=600, check=False)
+    assert not set(lines) - set((done.stdout + done.stderr).splitlines())
 
 
 def test_the_demonstration_needs_no_test_tools():

@@ -130,7 +130,7 @@ def test_a_missing_result_is_named_and_the_others_are_filled(clone, capsys, key,
 
 
 def test_the_headline_of_the_balancers_pairs_their_columns(tmp_path):
-    """It has each balancer alone and with IACE, for three faults: as a mean, or as the range of the seeds."""
+    """It has each balancer alone and with IACE, for three faults, as the range of the seeds."""
     titles = ("HAProxy, round robin", "HAProxy, tuned", "nginx, tuned")
     header = ["fault", *(cell for title in titles for cell in (title, "with IACE"))]
     faults = ("none", "150 ms slower", "30 % errors", "only 404")
@@ -140,33 +140,16 @@ def test_the_headline_of_the_balancers_pairs_their_columns(tmp_path):
     means = [[cell.replace("to", "±") for cell in row] for row in rows]
     tables = {"lost": [header, *means], "range": [header, *rows]}
     (tmp_path / "benchmarks/results/rivals.json").write_text(json.dumps(origin | {"tables": tables}))
-    lines = generate_docs.manual_figures.block(tmp_path, "rivals.headline").splitlines()
+    lines = generate_docs.manual_figures.block(tmp_path, "rivals.ranges").splitlines()
     assert len(lines) == 5
-    assert lines[-1] == "| nginx, tuned | 1.4 → **1.5** | 2.4 → **2.5** | 3.4 → **3.5** |"
-    assert generate_docs.manual_figures.block(tmp_path, "rivals.ranges").endswith("| 3.4 to 9 → **3.5 to 9** |")
+    assert lines[-1] == "| nginx, tuned | 1.4 to 9 → **1.5 to 9** | 2.4 to 9 → **2.5 to 9** | 3.4 to 9 → **3.5 to 9** |"
 
 
-def saved_block(root, key, totals, command=""):
-    """The block for a key, from a result with this table of totals."""
-    result = dict.fromkeys(("commit", "date", "hardware"), "") | {"command": command, "tables": {"totals": totals}}
-    (root / "benchmarks" / "results").mkdir(parents=True)
-    (root / "benchmarks" / "results" / f"{key.partition('.')[0]}.json").write_text(json.dumps(result))
-    return generate_docs.manual_figures.block(root, key)
-
-
-def test_the_sentence_on_harm_covers_all_samples(tmp_path):
-    """It adds their cases, takes the worst harm of any, and counts untrue claims among the audited cases."""
-    totals = [
-        ["all", "cases", "worse off", "worst", "untrue"],
-        ["fleets", "1,000", "1", "9 %", "not audited"],
-        ["audit", "120", "2", "25 %", "2"],
-    ]
-    sentence = saved_block(tmp_path, "scoreboard.harm", totals)
-    assert re.findall(r"\d[\d,]*", sentence) == ["1,120", "3", "25", "2", "120"]
-
-
-@pytest.mark.parametrize("command", ["scoreboard.py --days 20 --commit abc123 --save", "scoreboard.py --days 20"])
-def test_a_summary_names_another_commit_that_was_measured(tmp_path, command):
-    """Otherwise a reader would take its figures for those of this product."""
-    totals = json.loads((ROOT / "benchmarks/results/days.json").read_text())["tables"]["totals"]
-    assert ("for commit abc123" in saved_block(tmp_path, "days.headline", totals, command)) == ("--commit" in command)
+def test_the_headline_on_harm_covers_all_samples(tmp_path):
+    """It adds their cases, and takes the worst harm of any."""
+    results = shutil.copytree(ROOT / "benchmarks" / "results", tmp_path / "benchmarks" / "results")
+    totals = [["all", "cases", "worse off", "worst"], ["fleets", "1,000", "1", "9 %"], ["audit", "120", "2", "25 %"]]
+    origin = dict.fromkeys(("command", "commit", "date", "hardware"), "")
+    (results / "scoreboard.json").write_text(json.dumps(origin | {"tables": {"totals": totals}}))
+    sentence = generate_docs.manual_figures.block(tmp_path, "headlines").splitlines()[-1]
+    assert re.findall(r"\d[\d,]*", sentence) == ["1,120", "3", "25"]

@@ -682,7 +682,7 @@ LIMITS = [
         SHOP,
         [Change(DOWN, until_s=20), Change(Fault(times=5.0), from_s=20)],
         seconds(live=120, prometheus=150),
-        limit="Slowness right after a start is found late, since servers get [time to warm up](#after-a-start).",
+        limit="Slowness right after a start is found late, since servers may [warm up](../detection.md#after-a-start).",
     ),
     found(
         "a slow tail where clients stay with their server",

@@ -1,4 +1,4 @@
-"""A sample of the audit of repairs; `benchmarks/bench_repair_audit.py` runs any number of situations."""
+"""A sample of the audit of repairs; `benchmarks/diagnostics/bench_repair_audit.py` runs any number."""
 
 import pytest
 

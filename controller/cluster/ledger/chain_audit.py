@@ -14,7 +14,7 @@ The owner declares the rules for fees, burning and minting. By default:
 - a tick's commit pays 1000 and burns 5; a single transaction burns half of its hundredth, and mints nothing;
 - emission is at most 0.0103·R·S0 + carry, R = α·max(0, ln(C_30/GT))/φ, and the unused rest is the next carry.
 
-Source: docs/reference/formats.md, and docs/qecs/model.md section 7.
+Source: docs/reference/formats.md, and docs/reference/model.md section 7.
 """
 
 import hashlib

@@ -110,7 +110,7 @@ def _times_outside(record: RunRecord, kpi: Kpi, values: Sequence[float]) -> str:
     in_tests = kpi_summary(kpi, tested)["ticks_outside"]
     if not in_tests:
         return str(count)
-    return f"{count}, {'all' if in_tests == count else in_tests} in the self-test"
+    return f"{count} ({'all' if in_tests == count else in_tests} in the self-test)"
 
 
 def kpi_summary(kpi: Kpi, values: Sequence[float]) -> KpiSummary:

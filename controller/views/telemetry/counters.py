@@ -34,7 +34,7 @@ TICK = "tick"  # the job that observes the plant
 TRANSACTIONS_MAX = 1e15  # per tick: a higher value is invalid and would dominate the sum
 OPERATOR = "operator"  # the reason for an isolation by an operator
 REPAIR = "repair"  # the reason for a drain that only a repair has needed
-REASONS: Mapping[str, str] = {"h": "coherence", "q": "direction", "k": "service"}  # docs/qecs/model.md section 3
+REASONS: Mapping[str, str] = {"h": "coherence", "q": "direction", "k": "service"}  # docs/reference/model.md section 3
 TRIAL_OUTCOMES: Mapping[EventKind, str] = {
     EventKind.TRIAL_KEPT: "kept",
     EventKind.TRIAL_ROLLED_BACK: "rolled_back",

@@ -11,7 +11,7 @@ When all nodes of a QECS cluster drift apart, stronger coupling is a better reme
 only out of phase must then look bad for much longer. It is not confirmed at all while it serves as well as its peers,
 or while the phases of most nodes slip.
 
-Source: docs/qecs/model.md sections 3 and 5.
+Source: docs/reference/model.md sections 3 and 5.
 """
 
 from __future__ import annotations

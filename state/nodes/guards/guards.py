@@ -740,8 +740,8 @@ class Guard(StrEnum):
     # This guard has no check here. `BadNodeDetector` applies it by not confirming the node.
     DRIFT = Row(
         "common_drift",
-        note="A QECS node is only out of phase while [all nodes drift apart](qecs/model.md#3-the-gravity-field), so "
-        "[healing](qecs/governing.md#healing) comes first.",
+        note="A QECS node is only out of phase while [all nodes drift apart](reference/model.md#3-the-gravity-field), "
+        "so [healing](qecs/governing.md#healing) comes first.",
     )
 
 

@@ -1,6 +1,6 @@
 """Counts what a person would: stranded servers, needless pages, missed harm and blind time.
 
-The clients' records and the simulation decide what was true. docs/results/days.md states these rules for users.
+The clients' records and the simulation decide what was true. benchmarks/README.md states these rules for users.
 """
 
 import re

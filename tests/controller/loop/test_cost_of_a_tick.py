@@ -1,7 +1,7 @@
 """Counts the daemon's queries and work for each scrape, so that a step in its cost shows without a clock.
 
-Each limit is about 15 % above the present count. If a change needs more, measure it with `benchmarks/bench_estate.py
---services 1000` before you raise the limit.
+Each limit is about 15 % above the present count. If a change needs more, measure the daemon's CPU time before you raise
+the limit.
 """
 
 import gzip

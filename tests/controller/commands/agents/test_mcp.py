@@ -556,7 +556,11 @@ def test_documentation_can_be_read(agent):
             return resources, texts, prompt.messages[0].content.text, client.instructions
 
     resources, texts, prompt, instructions = anyio.run(talk)
-    assert {"iace://docs/qecs/model.md", "iace://docs/api.md", "iace://docs/report.schema.json"} <= resources.keys()
+    assert {
+        "iace://docs/reference/model.md",
+        "iace://docs/api.md",
+        "iace://docs/report.schema.json",
+    } <= resources.keys()
     assert resources["iace://docs/runbooks/IaceStorm.md"].mime_type == "text/markdown"
     assert "- SAFE_MODE: observes and alerts, but changes nothing" in texts["iace://glossary"]
     assert "- `action_cost` (1): I_eff" in texts["iace://glossary"]

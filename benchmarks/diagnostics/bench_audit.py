@@ -1,6 +1,6 @@
 """Audits what IACE says and does at a real HAProxy, nginx and Envoy, by the clients' own records and a run without it.
 
-    python benchmarks/bench_audit.py --seed 5000    # four situations at each, in six minutes
+    python benchmarks/diagnostics/bench_audit.py --seed 5000    # four situations at each, in six minutes
 
 `scoreboard.py` has the simulated situations.
 The exit code is 1 if a claim was untrue or an action did harm. `testbed/audit/` has the situations and the rules.
@@ -16,7 +16,6 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")  # before numpy is imported
-import figures
 import numpy as np
 
 from state.machine.event import EventKind
@@ -32,8 +31,6 @@ def main() -> int:
     """Print each violation, then the figures."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--seed", type=int, default=0, help="that of the first situation (default 0)")
-    parser.add_argument("--real", action="store_true", help="use real balancers, as it does anyway")
-    figures.add_save_option(parser)
     options = parser.parse_args()
     rows, failed = [], 0
     for records in filter(None, _run(options)):
@@ -44,7 +41,8 @@ def main() -> int:
         print(f"{setup}: {wrong} of {len(records)} situations have a violation", file=sys.stderr, flush=True)
     header = ["source", "situations", "untrue or harmful", "statuses checked", "without a blind spot", "isolations"]
     header += ["said to help"]
-    figures.publish("audit_real", {"sources": [[*header, "failed without / with IACE"], *rows]}, options.save)
+    for row in ([*header, "failed without / with IACE"], *rows):
+        print(*row, sep=" | ")
     return int(failed > 0)
 
 

@@ -1,7 +1,7 @@
 """Audits repairs in random simulated situations: slow starts, shared hosts, programs that fail, hang or return early.
 
-    python benchmarks/bench_repair_audit.py --situations 150 --seed 5000
-    python benchmarks/bench_repair_audit.py --only 17 23    # with all that IACE did
+    python benchmarks/diagnostics/bench_repair_audit.py --situations 150 --seed 5000
+    python benchmarks/diagnostics/bench_repair_audit.py --only 17 23    # with all that IACE did
 
 The exit code is 1 if a healthy server was restarted, a restart hit a server that was not drained, a step followed a
 cure, or a verdict was untrue. The table also counts the cures, since an IACE that repairs nothing would pass too.
@@ -9,8 +9,6 @@ cure, or a verdict was untrue. The table also counts the cures, since an IACE th
 
 import argparse
 import sys
-
-import figures
 
 from testbed.audit import repairs
 from testbed.audit.repair_situations import Cause, Program, draw
@@ -25,7 +23,6 @@ def main() -> int:
     parser.add_argument("--situations", type=int, default=60, help="how many are run (default 60)")
     parser.add_argument("--seed", type=int, default=0, help="that of the first situation (default 0)")
     parser.add_argument("--only", type=int, nargs="+", metavar="SEED", help="run these, and list what IACE did")
-    figures.add_save_option(parser)
     options = parser.parse_args()
     seeds = options.only or range(options.seed, options.seed + options.situations)
     outcomes = list(repairs.run([draw(seed) for seed in seeds]))
@@ -41,7 +38,8 @@ def main() -> int:
         cured = f"{sum(not world.faulty for world in curable)} of {len(curable)}" if cause in CURES else ""
         wrong = sum(bool(world.violations) for world in worlds)
         rows.append([cause, len(worlds), wrong, sum(len(world.runs) for world in worlds), cured])
-    figures.publish("repair_audit", {"causes": rows}, options.save)
+    for row in rows:
+        print(*row, sep=" | ")
     return int(any(world.violations for world, _ in outcomes))
 
 
