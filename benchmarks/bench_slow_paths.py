@@ -16,7 +16,7 @@ import tempfile
 import time
 import urllib.request
 from collections.abc import Iterator, Sequence
-from contextlib import ExitStack
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import figures
@@ -38,7 +38,7 @@ LOG_RATE = 20
 NODES = 5000
 SCRAPE_S = 5
 SCRAPES = 8
-QUESTIONS = 10
+QUESTIONS = 50
 
 
 class Receiver(http.server.BaseHTTPRequestHandler):
@@ -97,24 +97,27 @@ def backtest_row(title: str, installations: Sequence[Installation], source: Path
     return _row(title, np.min(runs, axis=0).tolist(), "{:.2f} s")
 
 
-def daemon_rows(installations: Sequence[Installation], folder: Path) -> Iterator[Row]:
-    """The cost of a tick, and what a question about the worst nodes adds to it."""
-    ticks_ms = []
-    questions_ms = []
-    for iace in installations:
-        cluster = Installation(figures.ROOT, folder / f"cluster-{len(ticks_ms)}")
-        with ExitStack() as stack:
-            influxdb = stack.enter_context(ServedHttp(Receiver))
-            stack.enter_context(cluster.serving(["qecs", "serve", "--nodes", f"{NODES}", "--port", "0"], 900, "/nodes"))
-            settings = f'plant.kind = "http"\nplant.url = "{cluster.url}"\ninfluxdb.url = "{influxdb.url}"\n'
-            (iace.directory / "cluster.toml").write_text(settings, encoding="utf-8")
-            stack.enter_context(iace.serving(["govern", "--config", "cluster.toml"], 900))
-            tick_ms = _busy_ms(iace, "/metrics", SCRAPES) / (SCRAPES * SCRAPE_S)
-            with_questions_ms = _busy_ms(iace, "/api/nodes?limit=10", QUESTIONS, pause_s=0.0)
-        ticks_ms.append(tick_ms)
-        questions_ms.append(with_questions_ms / QUESTIONS)
+def daemon_rows(installations: Sequence[Installation]) -> Iterator[Row]:
+    """The daemons run at the same time, since each takes minutes to pass its phases."""
+    with ThreadPoolExecutor() as pool:
+        ticks_ms, questions_ms = zip(*pool.map(_daemon_ms, installations), strict=True)
     yield _row(f"a daemon's tick at {NODES:,} nodes", ticks_ms, "{:.0f} ms")
     yield _row("`/api/nodes?limit=10` there", questions_ms, "{:.0f} ms")
+
+
+def _daemon_ms(iace: Installation) -> tuple[float, float]:
+    """The cost of a tick, and of a question about the worst nodes."""
+    cluster = Installation(figures.ROOT, iace.directory / "cluster")
+    cluster.directory.mkdir()
+    with (
+        ServedHttp(Receiver) as influxdb,
+        cluster.serving(["qecs", "serve", "--nodes", f"{NODES}", "--port", "0"], 900, "/nodes"),
+    ):
+        settings = f'plant.kind = "http"\nplant.url = "{cluster.url}"\ninfluxdb.url = "{influxdb.url}"\n'
+        (iace.directory / "cluster.toml").write_text(settings, encoding="utf-8")
+        with iace.serving(["govern", "--config", "cluster.toml"], 900):
+            tick_ms = _busy_ms(iace, "/metrics", SCRAPES) / (SCRAPES * SCRAPE_S)
+            return tick_ms, _busy_ms(iace, "/api/nodes?limit=10", QUESTIONS, pause_s=0.0) / QUESTIONS
 
 
 def history_mb(iace: Installation, days: int) -> float:
@@ -159,7 +162,7 @@ def main() -> None:
             ["", "this commit", options.against, "ratio"],
             backtest_row(f"backtest of a day of {TABLE_SERVERS} servers, as CSV", installations, folder / "day.csv"),
             backtest_row(f"backtest of {LOG_LINES:,} log lines with a fault", installations, folder / "access.log"),
-            *daemon_rows(installations, folder),
+            *daemon_rows(installations),
             _row("`iace history --format csv` of a day", [history_mb(iace, 1) for iace in installations], "{:.0f} MB"),
             ["the same of a week", f"{history_mb(installations[0], 7):.0f} MB", "", ""],
         ]

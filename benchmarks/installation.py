@@ -51,7 +51,7 @@ class Installation:
             command, self.directory, lambda: bool(self.url) and answers(self.url + ready), seconds, self._environment
         )
         try:
-            server.start()
+            server.start(seconds)
             (self._pid,) = Path(f"/proc/{server.pid}/task/{server.pid}/children").read_text().split()
             yield
         finally:
