@@ -164,7 +164,7 @@ def _is_drained() -> bool:
         connection.sendall(b"show servers state shop\n")
         answer = b"".join(iter(lambda: connection.recv(65536), b"")).decode()
     state = next(line.split() for line in answer.splitlines() if " s1 " in line)
-    return state[6] != "0"  # srv_admin_state
+    return state[7] == "0"  # srv_uweight
 
 
 def _start_service(stack: contextlib.ExitStack) -> subprocess.Popen[bytes]:
