@@ -20,7 +20,7 @@ from controller.sources.evidence_source import EvidenceSource, Pace
 from controller.sources.kinds.prometheus.counts import PART_S, Judgements, PrometheusCounts
 from controller.sources.kinds.prometheus.quiet_services import Estimate
 from controller.sources.kinds.prometheus.times import latest_reading, past_readings, slow_by_usual
-from controller.sources.kinds.prometheus.traffic import with_traffic
+from controller.sources.kinds.prometheus.traffic import with_past_traffic, with_traffic
 from controller.sources.services import Services
 from controller.sources.settings import FleetSettings
 from controller.sources.setup.survey import Restarts
@@ -112,10 +112,13 @@ class PrometheusEvidence(EvidenceSource):
         verdicts = ScrapedVerdicts(self._prometheus, self._services)
         for part in self._source.past(span, members, ends_s):
             part_ends_s = min(time.monotonic() + PART_S, ends_s)
-            observations = self._with_warm_ups(
-                part, part, Moment(self._prometheus, self.now_s(part_ends_s), part_ends_s)
+            moment, scrape = Moment(self._prometheus, self.now_s(part_ends_s), part_ends_s), self._source.scrape
+            ticks = verdicts.added_to(
+                self._with_warm_ups(part, part, moment), scrape, span.step_s, part_ends_s, members or ()
             )
-            yield from verdicts.added_to(observations, self._source.scrape, span.step_s, part_ends_s, members or ())
+            # The load only matters for what the peers of a bad server can take.
+            has_fault = any(counts.proven for tick in ticks for counts in fleet_of(tick)[0].counts.requests)
+            yield from with_past_traffic(ticks, scrape, moment, span.step_s) if has_fault else ticks
 
     def close(self) -> None:
         """Close the connection, and store what is usual."""

@@ -21,7 +21,6 @@ from typing import NamedTuple
 
 import numpy as np
 
-from metrics.kpi import SLOW_RATIO
 from metrics.observation import Bools, NodeId
 from state.governor_inputs import Draft, NodeView, ServicePart
 from state.journal.records import POLICY
@@ -185,12 +184,10 @@ class CapacityWatch:
         # A service with so few servers that it cannot spare one may be nearly full. A lower weight would then
         # overload the peers, so it needs response times, which soon show that.
         has_response_times = server.usual is not None
-        if not self.applies:  # a backtest reads no sums of durations from Prometheus, although the daemon would
-            has_response_times |= any(signal.kpi == SLOW_RATIO for signal in server.view.findings.counts.requests)
         is_below_full = room.needed < 1.0 - STEP_MIN
         is_change = abs(room.needed - server.share) > STEP_MIN
         is_step = has_response_times and self._has_weight(server) and is_below_full and is_change
-        return Choice(room.needed if is_step else server.share, room.limit, is_waiting=server.usual is not None)
+        return Choice(room.needed if is_step else server.share, room.limit, is_waiting=has_response_times)
 
     def _share_by_forecast(self, server: Surroundings, latest: Outlook, lowest: float) -> Choice:
         has_weight = self._has_weight(server)

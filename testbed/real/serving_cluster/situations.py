@@ -126,7 +126,7 @@ def _proposed_config(cluster: Cluster, first: Case) -> str:
     output = cluster.iace("init", "--prometheus", url, "--pods", NAMESPACE)
     last_line = 'mode = "observe"\n'
     assert last_line in output, output
-    (home / "proposed.toml").write_text(output.partition(last_line)[0] + 'mode = "act"\n')
+    (home / "proposed.toml").write_text(output[output.index("# Proposed") : output.index(last_line)] + 'mode = "act"\n')
     return f"--set-file=config={home / 'proposed.toml'}"
 
 

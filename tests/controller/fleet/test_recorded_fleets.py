@@ -32,6 +32,12 @@ def _programs():
     need("prometheus")
 
 
+@pytest.fixture
+def _peers_have_room(monkeypatch):
+    """Without response times, IACE would only report the bad server of a small service."""
+    monkeypatch.setenv("IACE_ISOLATION__CHECKS_CAPACITY", "false")
+
+
 @contextlib.contextmanager
 def backtested(fleet, capsys):
     """The configuration that IACE proposes for a fleet, and the servers that it would have isolated."""
@@ -70,6 +76,7 @@ def test_quick_refusals_are_no_measure_of_speed(tmp_path, capsys, since_s, expec
         assert list(out) == expected
 
 
+@pytest.mark.usefixtures("_peers_have_room")
 def test_wrong_answers_are_faults(tmp_path, capsys):
     """A server is isolated if other statuses replace its usual ones; not for one client, its job, or a release."""
     fleet = RecordedFleet(tmp_path, span_s=1800)
@@ -347,6 +354,7 @@ def inference_fleet(directory, engine, late_s=0.0):
 
 
 @pytest.mark.parametrize("engine", ENGINES)
+@pytest.mark.usefixtures("_peers_have_room")
 def test_inference_servers_are_compared_by_their_tokens(tmp_path, capsys, engine):
     """A slow GPU and a stopped engine are isolated, but no server for the length of its answers or prompts."""
     with backtested(inference_fleet(tmp_path, engine), capsys) as (config, out):
@@ -356,6 +364,7 @@ def test_inference_servers_are_compared_by_their_tokens(tmp_path, capsys, engine
 
 
 @pytest.mark.parametrize(("engine", "name"), [("vllm", "10.0.0.{number}:8000"), ("sglang", "{role}-{number}:8000")])
+@pytest.mark.usefixtures("_peers_have_room")
 def test_prefill_and_decode_servers_are_compared_with_their_own_kind(tmp_path, capsys, engine, name):
     """Their times or their names tell them apart, and only the decode server with a slow GPU is isolated."""
     fleet, (histogram, others) = RecordedFleet(tmp_path, span_s=1800), ENGINES[engine]
@@ -374,6 +383,7 @@ def test_prefill_and_decode_servers_are_compared_with_their_own_kind(tmp_path, c
         assert list(out) == [name.format(role="decode", number=0)]
 
 
+@pytest.mark.usefixtures("_peers_have_room")
 def test_a_hung_engine_and_a_server_that_all_clients_leave_are_isolated(tmp_path, capsys):
     """VLLM servers have two engines each. One that idles is no fault, and abandoned requests are not counted."""
     fleet, (hung, crawling, half_idle) = RecordedFleet(tmp_path, span_s=1200), GPUS[:3]
@@ -511,6 +521,7 @@ def test_usual_metrics_need_no_configuration(tmp_path, capsys, kind):
     ("counter", "http", "grpc"),
     [("istio_requests_total", "response_code", "grpc_response_status"), ("http_requests_total", "code", "grpc_status")],
 )
+@pytest.mark.usefixtures("_peers_have_room")
 def test_failed_calls_of_grpc_count_beside_a_good_status_of_http(tmp_path, capsys, counter, http, grpc):
     """The proposed configuration finds a server that fails in either way."""
     fleet = RecordedFleet(tmp_path, span_s=1800)
@@ -532,6 +543,7 @@ def test_failed_calls_of_grpc_count_beside_a_good_status_of_http(tmp_path, capsy
         assert list(out) == list(ADDRESSES[:2])
 
 
+@pytest.mark.usefixtures("_peers_have_room")
 def test_envoy_metrics_of_each_server_are_preferred(tmp_path, capsys):
     """They name a server that refuses all connections, which Envoy does not count as requests, and its ejection."""
     fleet = RecordedFleet(tmp_path, span_s=1800, late_s=-300)
@@ -555,6 +567,7 @@ def test_envoy_metrics_of_each_server_are_preferred(tmp_path, capsys):
 def test_bad_pod_in_a_mesh_leaves_its_service(tmp_path, capsys, monkeypatch, mesh):
     """The proposed signals and those of the page find the bad pod, and its isolation ends its endpoint."""
     monkeypatch.setenv("KUBECONFIG", str(shared_plane().kubeconfig))
+    monkeypatch.setenv("IACE_ISOLATION__CHECKS_CAPACITY", str(mesh == "istio").lower())  # Envoy has no response times
     with RealPlane(tmp_path) as stage:
         fleet, namespace = RecordedFleet(tmp_path, span_s=1800), stage.forbidden_kind().namespace
         for pod in stage.actuator().nodes(frozenset(), 60.0):

@@ -10,12 +10,12 @@ withholds a server, the newest scrape is read as well, and counts for the groups
 
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from dataclasses import replace
+from dataclasses import dataclass, replace
 
 import numpy as np
 
 from controller.readers.prometheus import promql
-from controller.readers.prometheus.prometheus_client import Moment
+from controller.readers.prometheus.prometheus_client import Moment, Span, Table
 from controller.readers.prometheus.promql import Selector
 from controller.readers.prometheus.signal_kinds import Slow
 from controller.sources.kinds.prometheus.scrape import Scrape
@@ -84,6 +84,30 @@ def with_traffic(observation: Observation, scrape: Scrape, moment: Moment) -> Ob
     started = rate + waiting / window_s
     traffic = Traffic(window_s, started, rate, errors, busy + waiting, durations=sums, untimed=untimed)
     return replace(observation, fleet=fleet.with_counts(traffic=traffic))
+
+
+def with_past_traffic(
+    observations: Sequence[Observation], scrape: Scrape, moment: Moment, step_s: float
+) -> list[Observation]:
+    """Consecutive ticks of a past with the work of each node. Each query is sent once, for all of them."""
+    first_s, last_s = observations[0].plant_time_s, observations[-1].plant_time_s
+    span = Span(first_s, step_s, round((last_s - first_s) / step_s) + 1)
+    past = _MomentOfSpan(moment.prometheus, first_s, moment.ends_s, span, {})
+    return [with_traffic(tick, scrape, replace(past, now_s=tick.plant_time_s)) for tick in observations]
+
+
+@dataclass(frozen=True, slots=True)
+class _MomentOfSpan(Moment):
+    """One of the times of a span, whose moments share their answers."""
+
+    span: Span
+    tables: dict[str, Table]
+
+    def ask(self, *queries: str) -> list[Table]:
+        if missing := [query for query in queries if query not in self.tables]:
+            self.tables.update(zip(missing, self.prometheus.ask(missing, self.span, self.ends_s), strict=True))
+        row = round((self.now_s - self.span.start_s) / self.span.step_s)
+        return [Table(self.tables[query].labels, self.tables[query].values[row : row + 1]) for query in queries]
 
 
 def _estimated_sums(buckets: NodeSeries, values: Floats, nodes: int) -> Floats:
