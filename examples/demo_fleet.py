@@ -262,7 +262,7 @@ def fleet_png(run: FleetRun) -> bytes:
     # The first two labels, and the last two, may be close to each other, so they are on either side of their lines.
     for at_s, label, side in (
         (run.fault[0], f"{run.faulty} starts to fail", "right"),
-        (run.drained[0], f"drained after {run.drained[0] - run.fault[0]:.0f} s", "left"),
+        (run.drained[0], "drained", "left"),
         (run.fault[1], "restarted", "right"),
         (run.drained[1], "back in service", "left"),
     ):
@@ -275,7 +275,7 @@ def fleet_png(run: FleetRun) -> bytes:
 
 def _poor_shares(run: FleetRun, requests: Outcomes, selected: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
     """The start of each interval, and its share of poor requests among the selected ones; NaN without any."""
-    starts_s = np.arange(0.0, run.seconds, BIN_S)
+    starts_s = BIN_S * np.arange(run.seconds // BIN_S)  # a part of an interval would look like a drain
     interval = ((requests.at_s - run.begin_s) // BIN_S).astype(int)
     selected = selected & (interval >= 0) & (interval < len(starts_s))
     poor = requests.bad | (requests.latency_s > POOR_S)

@@ -8,7 +8,6 @@ Left out: roll-ups, which the server does (continuous queries, tasks), and creat
 """
 
 import base64
-import gzip
 import json
 import math
 import re
@@ -27,6 +26,7 @@ from influxdb_client.rest import ApiException
 from influxdb_client.service.write_service import WriteService
 from numpy.typing import ArrayLike
 from urllib3.exceptions import HTTPError
+from zlib_ng import zlib_ng
 
 from metrics.errors import StoreFailedError
 from metrics.store.line_protocol import (
@@ -47,7 +47,7 @@ from metrics.store.spool import BYTES_MAX, CLOSE_TIMEOUT_S, Outbox, Pace, Refuse
 from metrics.store.sqlite import DiskSpace
 from metrics.tls_trust import accept_old_authorities
 
-_COMPRESSION = 1  # level 9, the client's default, halves the throughput
+_COMPRESSION = 2  # level 9, the client's default, halves the throughput
 _SHAPE = re.compile(rb"((?:\\.|[^,\\ ])*)(?:\\.|[^\\ ])* ((?:\\.|[^=\\])*)", re.DOTALL)
 _WRITTEN, _BAD_REQUEST, _UNAUTHORIZED, _TOO_LARGE, _UNPROCESSABLE = 204, 400, 401, 413, 422
 _NO_SUCH_ROUTE = (404, 405)
@@ -243,7 +243,7 @@ class InfluxClient:
 
     def _post(self, lines: Sequence[bytes]) -> _Refusal | None:
         """Send one request; return how the server refused its lines, None if it has them all."""
-        body = gzip.compress(b"\n".join(lines), _COMPRESSION, mtime=0)
+        body = zlib_ng.compress(b"\n".join(lines), _COMPRESSION, wbits=31)  # 31 selects gzip
         answer = self._write(body)
         if answer.status == _WRITTEN:
             return None

@@ -17,13 +17,14 @@ import re
 import sqlite3
 import threading
 import time
-import zlib
 from collections import Counter, deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import NamedTuple, TypeAlias
+
+from zlib_ng import zlib_ng
 
 from metrics.errors import IaceError, NotPermittedError, StoreDamagedError, StoreFailedError
 from metrics.store.damaged_files import set_aside
@@ -38,7 +39,7 @@ REFUSED_BYTES_MAX = 8 * 2**20
 CLOSE_TIMEOUT_S = 5.0
 _BYTES_WHEN_FULL = 4 * 2**20  # enough to go on sending
 _POINTS_WHEN_BEHIND = 50_000
-_COMPRESSION = 1  # line protocol shrinks to a fifth at 90 MB/s; higher levels gain little and take much longer
+_COMPRESSION = 2  # line protocol shrinks to a fifth; higher levels gain little and take much longer
 _SEPARATOR = b"\xff"  # between lines: a line may contain a newline, but never this byte
 _SET_UP = (
     "PRAGMA journal_mode = WAL",
@@ -263,7 +264,9 @@ class Outbox:
         step = self._pace.batch_points
         parts = [lines[start : start + step] for start in range(0, len(lines), step)]
         joined = (_SEPARATOR.join(line.encode("utf-8", "replace") for line in part) for part in parts)
-        rows = [(len(part), zlib.compress(text, _COMPRESSION), None) for part, text in zip(parts, joined, strict=True)]
+        rows = [
+            (len(part), zlib_ng.compress(text, _COMPRESSION), None) for part, text in zip(parts, joined, strict=True)
+        ]
         with self._using_disk:
             bytes_max = self._bytes_max
             if self._space is not None and self._space.problem is not None:
@@ -320,8 +323,8 @@ class Outbox:
                 if last and (points + count > lines_max or size + len(record) > self._bytes_max // 4):
                     break
                 last, points, size = number, points + count, size + len(record)
-                with suppress(zlib.error):  # damaged
-                    lines += zlib.decompress(record).split(_SEPARATOR)
+                with suppress(zlib_ng.error):  # type: ignore[arg-type] # damaged
+                    lines += zlib_ng.decompress(record).split(_SEPARATOR)
             rows.close()
             self._sending_to = last
         try:
@@ -401,8 +404,8 @@ def _take_over(database: sqlite3.Connection, folder: Path) -> None:
                 fields = json.loads(entry)
                 _keep(database, [Refused(fields["line"].encode(), fields["reason"])])
         for row in (row for path in waiting for row in path.read_bytes().split(b"\xffIac")[1:]):
-            with suppress(zlib.error):  # torn or damaged
-                points = zlib.decompress(row[12:]).count(_SEPARATOR) + 1
+            with suppress(zlib_ng.error):  # type: ignore[arg-type] # torn or damaged
+                points = zlib_ng.decompress(row[12:]).count(_SEPARATOR) + 1
                 database.execute(_INSERT, (points, row[12:], None))
     for path in (*refused, *waiting):
         path.unlink()

@@ -22,7 +22,14 @@ from controller.cluster.ledger import check_results
 from controller.cluster.ledger.account_book import Moment
 from controller.cluster.ledger.accounts import ACCOUNT_CHECKS, AccountAudit
 from controller.cluster.ledger.chain_audit import FINDINGS_MAX, RULES, ChainAudit, Claim, Entry, ListAudit
-from controller.cluster.ledger.history_reader import Block, height_of, is_contradicted, page_blocks, read_pages
+from controller.cluster.ledger.history_reader import (
+    PAGE_BLOCKS,
+    Block,
+    height_of,
+    is_contradicted,
+    page_blocks,
+    read_pages,
+)
 from controller.cluster.ledger.replicas import BEHIND_S, FORK, Replicas
 from controller.config.ledger_settings import LedgerSettings
 from controller.runtime.plant import LedgerState, Plant
@@ -30,7 +37,7 @@ from metrics.errors import PlantUnavailableError
 from state.exit_codes import CheckResult, CheckStatus
 from state.governor_inputs import LedgerReplaced
 
-RECHECK_BLOCKS = 50  # older blocks in one step, but no more than a page. Every round takes at least one step
+RECHECK_BLOCKS = 50  # older blocks in the first step of a round, which it always takes; fewer if blocks are large
 OVERLAP_TICKS = 3  # the latest ticks are read again in the next round, since their blocks may still be written to
 NEWEST_PAGES = 4  # that a daemon audits before it governs
 CATCH_UP_PAGES = 10  # older ones in a round, while some have never been audited
@@ -157,13 +164,13 @@ class LedgerAuditor:
         state = self._read_state(plant)
         yield from self._audit_to_tip(plant, state, self._start.checkpoint(), now_s)
         used_s = 0.0
-        started_s = time.thread_time()
+        started_s = time.process_time()  # another thread parses the answers
         for is_step_done in self._recheck_steps(plant, state):
-            used_s += time.thread_time() - started_s
+            used_s += time.process_time() - started_s
             if is_step_done and used_s >= recheck_s:
                 return
             yield
-            started_s = time.thread_time()
+            started_s = time.process_time()
 
     def _start_anew(self, *, is_chain: bool) -> None:
         self._is_chain = is_chain
@@ -284,7 +291,7 @@ class LedgerAuditor:
             self._pass_end = audited_height
             self._recheck = self._new_audit()
             self._is_pass_clean = self._is_tip_clean
-        step = min(RECHECK_BLOCKS, page_blocks(state))
+        step = max(1, RECHECK_BLOCKS * page_blocks(state) // PAGE_BLOCKS)
         while True:
             if self._accounts.is_catching_up:
                 self._pass_end = audited_height

@@ -181,7 +181,18 @@ def _background(row: Axes, record: RunRecord) -> None:
     for kind, mark in MARKS.items():
         if times_s := [recorded.event.at_s for recorded in record.events if recorded.event.kind is kind]:
             transform = row.get_xaxis_transform()
-            row.vlines(times_s, 0, 1, mark.colour, mark.style, label=mark.label, linewidth=1.1, transform=transform)
+            row.vlines(
+                times_s,
+                0,
+                1,
+                mark.colour,
+                mark.style,
+                label=mark.label,
+                linewidth=1.1,
+                snap=True,
+                antialiased=False,
+                transform=transform,
+            )
     row.locator_params("y", nbins=4)
 
 

@@ -70,9 +70,7 @@ def _broken_limit(status: DaemonStatus, figures: Figures) -> Figures:
     for proposal in status.durable.proposals.values():
         if proposal.status is ProposalStatus.PROPOSED and proposal.parameters is not None:
             approve = iace_command("proposals approve", proposal.id, "--reason", "TEXT")
-            words["to_do"] = (
-                f"IACE proposes a trial: {iace_command('proposals show', proposal.id)}. To start it: {approve}"
-            )
+            words["to_do"] = f"Start the proposed trial: {approve}. More: {iace_command('proposals show', proposal.id)}"
     return words
 
 

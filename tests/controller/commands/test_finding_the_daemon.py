@@ -23,7 +23,7 @@ def commands_with_api(parser, words=()):
         yield from commands_with_api(command, (*words, name))
         flags = {flag: action for action in command._actions for flag in action.option_strings}
         if "--api" in flags:
-            values = ["x" for action in command._actions if not action.option_strings and action.nargs is None]
+            values = ["x=1" for action in command._actions if not action.option_strings and action.nargs in (None, "+")]
             yield [*words, name, *values, *(["--for", "1m"] if "--for" in flags else [])]
 
 

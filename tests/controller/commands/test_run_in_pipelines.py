@@ -23,7 +23,7 @@ def iace(start_iace, tmp_path):
         ("--scenario detuned-node --dry-run", 51, False, "would have been isolated: node-0013"),
         ("--scenario detuned-node --fail-on-isolation", 51, False, "would have been isolated: node-0013"),
         ("--scenario byzantine-node --fail-on-isolation --ticks 300", 50, False, "and `--fail-on-isolation` prevent"),
-        ("--scenario cluster-fault --ticks 200", 51, False, "Look for a cause that the servers of cluster-03 share"),
+        ("--scenario cluster-fault --ticks 200", 51, False, "Look for a cause that the nodes of cluster-03 share"),
         ("--fail-on-isolation", 0, False, "No action is needed"),
         ("--scenario byzantine-node", 0, True, "Still isolated at the end: node-0028"),
     ],

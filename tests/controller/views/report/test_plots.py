@@ -15,7 +15,7 @@ from state.machine.event import Phase
 
 def pixels(png):
     with Image.open(io.BytesIO(png)) as picture:
-        return np.asarray(picture)
+        return np.asarray(picture.convert("RGB"))
 
 
 def test_the_picture_shows_isolations_and_trials(healthy_run, eventful_run):
