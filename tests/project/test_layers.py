@@ -20,8 +20,8 @@ HOMES = {
     "apscheduler": ("controller/loop/scheduler.py",),
     "flask": ("controller/cluster/plants/embedded.py", "qecs/routes.py", "controller/views/api/"),
     "influxdb_client": ("metrics/store/influx.py",),
+    "matplotlib": ("controller/views/report/",),
     "mcp": ("controller/commands/agents/",),
-    "PIL": ("controller/views/report/chart.py",),
     "promql_parser": ("controller/backtest/rules/formats/alerts.py",),
     "qecs": ("qecs/", "controller/commands/admin.py", "controller/cluster/plants/embedded"),
     "requests": ("controller/views/alerting/apprise_process.py",),
@@ -49,7 +49,7 @@ HOMES = {
         "controller/balancers/",
         "controller/balancers/watched_file.py",
     ),
-    "zlib_ng": ("metrics/store/activity_store.py",),
+    "zlib_ng": ("metrics/store/",),
 }
 CLOCK_CALLS = ("now", "utcnow", "today", "fromtimestamp", "timestamp", "astimezone")
 IMPURE = {"time", "datetime", "random", "threading", "socket", "subprocess", "os", "fcntl"}

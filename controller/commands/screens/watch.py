@@ -39,6 +39,7 @@ WORST = 8  # servers in a line, and in a table that a long status leaves no room
 _BESIDE_ROWS = 7  # lines: the frame of the table, its note, the count of further servers, and the cursor
 _REDRAW_S = 0.5  # limits the queries that the daemon has to answer besides the stream
 _KPIS: Final = ("coherence", "gas", "rsi", "action_cost", "lambda_opt", "delta_lambda")
+_NOT_OWN: Final = {*EVERY_KPI, *Current.__annotations__, "caf_emission"}  # the API's name for `emission`
 _IN_JSON: Final = ("node", "service", "status", "requests_per_s", "error_ratio", "response_ms", "weight")
 
 
@@ -60,7 +61,7 @@ def watch(client: ApiClient, *, ticks: int | None, as_json: bool) -> int:
 
 def tick_line(tick: Current) -> str:
     """One tick on one line."""
-    own = (name for name in tick if name not in EVERY_KPI and name not in Current.__annotations__)
+    own = (name for name in tick if name not in _NOT_OWN)
     kpis = [f"{name} {number(value)}" for name in (*own, *_KPIS) if (value := tick.get(name)) is not None]
     at = date_time(unix_time(str(tick.get("timestamp"))))
     if tick.get("outdated"):

@@ -687,7 +687,7 @@ def configured_url(tmp_path, monkeypatch):
         ('[api]\nhost = "::"', "http://[::1]:8470"),
         ('[api]\nhost = "iace.example"', "http://iace.example:8470"),
         ('[api]\ntls_cert_file = "a.pem"\ntls_key_file = "a.key"', "https://127.0.0.1:8470"),
-        ("[api]\nport = 0", DEFAULT),
+        ("[api]\nport = 0", "http://127.0.0.1:0"),  # the default address may be another daemon's
         ("[api]\nport = 'none'", DEFAULT),
     ],
 )

@@ -119,7 +119,10 @@ def test_every_form_names_the_series(history_of, tmp_path):
     assert history_of("coherence", "--format", "png", "--output", target) == f"{target}\n"
     with Image.open(target) as picture:
         assert picture.format == "PNG"
-        assert any(colour == ImageColor.getrgb(chart.LINE) for _, colour in picture.getcolors(picture.width * 999))
+        assert any(
+            colour == ImageColor.getrgb(chart.LINE)
+            for _, colour in picture.convert("RGB").getcolors(picture.width * 999)
+        )
 
 
 def test_what_cannot_be_shown_is_explained(history_of, printed, tmp_path):

@@ -99,7 +99,11 @@ def test_a_changed_header_field_does_not_give_the_recorded_hash(height, field):
     """Whichever field of whichever header is changed, the chain is found broken at that block."""
     chain = changeable(height)
     chain[height]["header"][field] = another(chain[height]["header"][field])
-    assert any(text.startswith(f"block {height}:") for text in findings(chain)[Claim.CHAIN])
+    if field == "kind":  # its body then cannot be read, so the audit stops there
+        with pytest.raises(PlantUnavailableError, match=f"block {height} "):
+            findings(chain)
+    else:
+        assert any(text.startswith(f"block {height}:") for text in findings(chain)[Claim.CHAIN])
 
 
 @given(height=st.integers(0, len(CHAIN) - 1), data=st.data())

@@ -317,7 +317,7 @@ def test_a_lower_weight_is_a_state_of_its_own():
     state = state_of(assessment_after(40, faults=[SLOW]), nodes={"s3": REDUCED})
     explained, (service,) = servers.explained(state, "s3"), services(state)
     assert (explained["node"]["status"], service["out"], service["reduced"]) == ("reduced", 0, 1)
-    assert (servers.nodes(state, 9), servers.bad_nodes(state)) == ([], [])
+    assert (servers.out_nodes(state, 9), servers.bad_nodes(state)) == ([], [])
     status = {"system": "fleet", "services": [service], "service_counts": {"total": 1}}
     for view in (status_screen(status), explanation_screen(explained), one_service(service)):
         assert "s3 gets 10 % of its requests" in drawn(view)

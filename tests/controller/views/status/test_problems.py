@@ -385,7 +385,7 @@ def test_status_and_explain_answer_for_a_bad_node(governed):
     state = governed.daemon.state()
     (out,) = state["out_nodes"]
     assert (out["node"], out["status"], out["by"]) == ("node-0003", "isolated", "policy")
-    assert "above 1.5" in out["why"]
+    assert "it commits 0 % of its work, its peers" in out["why"]
     assert out["since"] < out["until"]
     assert state["worst_cluster"]["cluster"] == out["cluster"] == governed.daemon.clusters()[0]["cluster"]
     assert any(change["text"].startswith("isolating node-0003") for change in state["changes"])
