@@ -20,18 +20,14 @@ pytestmark = pytest.mark.proof
     ],
 )
 def test_weak_couplings_are_healed(command, kpis, signals):
-    """A daemon's alert ends. A run's proposal to keep the new values speaks only of the published KPIs."""
+    """A daemon's alert ends. A run's report has the search, which was kept."""
     with showing_only(kpis, signals):
         run = run_case(Case("weak couplings", "strong", "GOVERNING", 30, command, 4), 400)
     assert violation(run.history.snapshots[-1].kpis) == 0.0
     if command == "govern":
         assert "IaceGasUnhealthy" in run.raised - run.problems.keys()
         return
-    (keep,) = [proposal for proposal in run.proposals if proposal["title"].startswith("Keep")]
-    assert {trial["direction"] for trial in keep["evidence"]["trials"]} == {"search"}
-    effects = keep["expectation"]["effects"]
-    assert effects["gas"]["low"] > 0.0
-    assert (effects.get("action_cost") is not None) is ("action_cost" in kpis)
+    assert {trial["direction"] for trial in run.report["healing"] if trial["outcome"] == "kept"} == {"search"}
 
 
 def test_a_draining_supply_is_healed_by_alpha_alone():

@@ -267,7 +267,7 @@ def test_an_approved_forecast_changes_parameters_before_a_limit_breaks(govern, c
     assert proposal["carried_out_by"] == "trial"
     assert EventKind.TRIAL_STARTED not in governed.kinds()
     assert governed.submit(action.DecideProposal(proposal["id"], approve=True)).accepted
-    governed.until(lambda: {EventKind.TRIAL_KEPT, EventKind.TRIAL_ROLLED_BACK} & set(governed.kinds()), 200)
+    governed.until(lambda: {EventKind.TRIAL_KEPT, EventKind.TRIAL_ROLLED_BACK} & set(governed.kinds()))
     assert EventKind.TRIAL_KEPT in governed.kinds()
     assert governed.daemon.state()["unhealthy"] == []
 
