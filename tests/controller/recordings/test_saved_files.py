@@ -78,13 +78,14 @@ def has_metric(recording, expected):
 def isolated():
     """Returns the servers that a backtest of a recording isolates; equal recordings share one backtest."""
     results = {}
+    config = Config.model_validate({"isolation": {"checks_capacity": False}})  # some files also show the peers' load
 
     def backtest(recording):
         arrays = (recording.times_s - TIMES_S[0], recording.values)
         names = (recording.metrics, recording.services, recording.only_service, recording.by_status, recording.totals)
         key = (repr(names), *(array.round(2).tobytes() for array in arrays))
         if key not in results:
-            outcomes, _, _ = recorded_fleet.judge(recording, {"default": Config()}, reference_g=1.5)
+            outcomes, _, _ = recorded_fleet.judge(recording, {"default": config}, reference_g=1.5)
             results[key] = list(would_be_isolated(outcomes[0]))
         return results[key]
 

@@ -309,6 +309,7 @@ SENT = {
         {"command": "deploy start", "service": "shop", "for_s": 600.0},
     ),
     "end_deployment": ({"service": "shop"}, {"command": "deploy end", "service": "shop"}),
+    "try_parameters": ({"parameters": {"alpha": 0.8}}, {"command": "proposal try", "parameters": {"alpha": 0.8}}),
 }
 
 
@@ -433,7 +434,7 @@ def test_a_backtest_has_the_changed_decisions(agent):
     assert (reply["verdict"], reply["cost_node_s_after"]) == ("worse", 60.0)
     isolation = reply["only_before"][1]
     assert (isolation["at_s"], isolation["kind"], isolation["subject"]) == (42.0, "ISOLATION_INTENDED", "node-3")
-    assert isolation["reason"] == "it has a gravity of 1.70"
+    assert isolation["reason"] == "it is out of step with its peers"
     assert (reply["only_after"], reply["only_after_total"]) == ([], 0)
     assert reply["same_configuration_as_daemon"] is None
     assert reply["not_applied"]
