@@ -36,7 +36,9 @@ class Watch:
     def take(self, activities):
         for activity in activities:
             self.evidence.add(activity, self.topology.service_of)
-            signals = serving(self.evidence.signals(), self.evidence.evidence_s)
+            signals = serving(self.evidence.signals(), self.evidence.evidence_s).with_counts(
+                traffic=self.evidence.traffic()
+            )
             tick = round(activity.at_s)
             observation = Observation(tick, activity.at_s, activity.at_s, {}, self.topology, fleet=signals)
             self.reading = self.field.update(observation)

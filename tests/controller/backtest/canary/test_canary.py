@@ -391,7 +391,7 @@ def test_the_result_names_the_route_and_routes_can_be_ignored(canary):
     jsonschema.validate(result, json.loads((ROOT / "docs" / "canary.schema.json").read_text()))
     assert "0 requests on /checkout" in canary(missing)[1]["causes"][0]
     assert [canary(own, "--ignore-route", "/check*")[0] for own in (failing, missing)] == [GOOD, GOOD]
-    assert any(note.endswith("routes, 3xx and 4xx") for note in canary(old() + new())[1]["notes"])
+    assert any(note.endswith("routes, 3xx and 4xx, sizes of answers") for note in canary(old() + new())[1]["notes"])
 
 
 @pytest.mark.parametrize(
