@@ -36,7 +36,7 @@ CI = ROOT / "deploy" / "ci"
 FILES = [(CI / name).read_text(encoding="utf-8") for name in ("github-actions.yml", "gitlab-ci.yml")]
 GITHUB, GITLAB = (yaml.safe_load(text) for text in FILES)
 DEPLOYMENTS = [(CI / name).read_text(encoding="utf-8") for name in ("github-canary.yml", "gitlab-canary.yml")]
-*_, PLAIN = re.findall(r"```sh\n(.*?)```", PAGE, re.DOTALL)
+PLAIN, *_ = re.findall(r"```sh\n(.*?)```", PAGE, re.DOTALL)
 TICK_S = 0.02
 SHORT = {
     "IACE_SCHEDULE__INTERVAL_S": str(TICK_S),

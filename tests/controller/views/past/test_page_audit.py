@@ -61,7 +61,8 @@ def page_of(service, events, store):
 
 def failed_shares(page):
     """The start, the end and the text of each share of failed requests in the page's tables."""
-    for table in re.findall(r"What users got</h3><div.*?</table>", unescape(page).replace("\xa0", " "), re.DOTALL):
+    page = re.sub(r">\s+<", "><", unescape(page).replace("\xa0", " "))
+    for table in re.findall(r"What users got</h3><div.*?</table>", page, re.DOTALL):
         header, *rows = (re.findall(r"<t[dh]>(.*?)</t[dh]>", row) for row in re.findall(r"<tr>(.*?)</tr>", table))
         for cells in (dict(zip(header, row, strict=True)) for row in rows):
             if cells.get("failed", "").endswith("%"):
