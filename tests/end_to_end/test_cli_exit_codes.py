@@ -238,7 +238,7 @@ DAMAGE = {  # the check that finds it
 FEATURES = {
     "ledger-fork": ("Audit the ledger", r"ledger\.fork"),
     "byzantine-node": ("gravity well", r"\nIsolations.*Still isolated"),
-    "heal-lambda": ("HARU λ", r"\nHealing.*kept +HARU λ1.* gas .*code 0.*healed by λ1 .*GAS 0"),
+    "heal-lambda": ("HARU λ", r"\nHealing.*kept +HARU λ1.* gas .*code 0.*healed by λ1 .*GAS\s+0"),
     "heal-alpha": ("CAF α", r"\nHealing.*kept +CAF α.*code 0.*healed by α 0 → .*ΔH 0"),
     "heal-i-eff": ("I_eff", r"\nHealing.*kept +I_eff limit.*code 0.*healed by I_lim .*I_eff 0"),
     "slow-drift": ("Forecast", r"\nProposals.*before a limit.*code 0.*GAS will break its limit"),
