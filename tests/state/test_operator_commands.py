@@ -482,7 +482,7 @@ def test_a_manually_restored_node_is_exempt():
     stage = governing().isolate()
     answer = stage.command(cmd.Restore("n0"), by="ada", reason="is needed")
     assert answer.text == (
-        "n0 will return to service, on probation; it looks bad (|g| 2.00, clean below 0.75), "
+        "n0 will return to service, on probation; it looks bad (its gravity is 2.00, not below 0.75), "
         "but IACE will not isolate it for 10 min. To allow it sooner: iace exempt n0 --end"
     )
     exemption = stage.state.exemptions["n0"]

@@ -127,8 +127,8 @@ def test_the_check_can_be_turned_off():
 @pytest.mark.parametrize(
     ("servers", "fault", "has_weights", "expected"),
     [
-        (4, "only errors", True, [0.92]),
-        (6, "only errors", True, [0.57]),
+        (4, "only errors", True, []),
+        (6, "only errors", True, []),
         (3, "only errors", False, []),
         (4, "only errors", False, []),
         (5, "only errors", False, []),
@@ -139,7 +139,7 @@ def test_the_check_can_be_turned_off():
         (10, "only errors", True, [0.0]),
     ],
 )
-def test_missing_figures_on_load_allow_a_single_step(monkeypatch, servers, fault, has_weights, expected):
+def test_missing_figures_on_load_allow_a_drain_or_nothing(monkeypatch, servers, fault, has_weights, expected):
     """The peers get an eighth more at most, or a fifth for a useless server without a weight. Refusals say why."""
     monkeypatch.setattr(ActivityEvidence, "traffic", lambda _: None)
     service = Service(servers=servers, load=0.1, rate=40.0, fault=fault, has_weights=has_weights, fault_s=(30.0, 90.0))
