@@ -12,6 +12,7 @@ from collections.abc import Callable, Sequence
 import numpy as np
 from numpy.typing import NDArray
 
+from controller.backtest.quiet_rows import QuietRows
 from controller.backtest.recorded_signals import (
     Meaning,
     RecordedSignal,
@@ -57,7 +58,11 @@ _Reader = Callable[[Sequence[int], int], Sequence[RequestCounts | GaugeValues]]
 
 
 class SignalReaders:
-    """Reads these signals of a recording row by row; the servers of a cluster of the topology are peers."""
+    """Reads these signals of a recording row by row; the servers of a cluster of the topology are peers.
+
+    Attributes:
+        is_quiet: bool[T], the rows that need not be read.
+    """
 
     def __init__(
         self, recording: Recording, signals: Sequence[RecordedSignal], topology: Topology, settings: ReplaySettings
@@ -76,12 +81,15 @@ class SignalReaders:
         self._has_data: NDArray[np.bool_] = np.any(np.isfinite(recording.values), axis=2)
         first_s = recording.times_s[self._has_data.argmax(axis=0)]
         self._joins = first_s > first_s.min() + self._windows_s[-1]
+        self._quiet_rows = QuietRows(recording.times_s, self._step_s, self._members)
+        self._quiet_rows.check_presence(self._has_data)
         statuses = self._statuses()
         self._read_rejections = None if statuses is None else self._rejections(statuses)
         self._readers = [self._reader(signal, statuses) for signal in signals]
+        self.is_quiet = self._quiet_rows.result(float(self._warm_up_s.max()))
 
     def read(self, end: int) -> tuple[Counts, list[Difference]]:
-        """Take in the next row, which is the one before `end`; returns its signals, and what they prove."""
+        """Take in a further row, which is the one before `end`; returns its signals, and what they prove."""
         times_s = self._recording.times_s
         now_s = float(times_s[end - 1])
         begins = times_s.searchsorted(now_s - np.array(self._windows_s), side="right").tolist()
@@ -126,6 +134,7 @@ class SignalReaders:
                 rounding[servers] = rounding_unit(self._recording.values[:, servers][:, :, signal.bad])
         if _is_duration(signal, self._recording.values):
             return self._durations(signal.name, values, rounding, statuses)
+        self._quiet_rows.keep_all()
         level = UsualLevel(self._service_of, rounding, signal.meaning.value)
         names = (signal.name, f"{signal.name} over {duration(self._windows_s[-1])}")
 
@@ -137,6 +146,7 @@ class SignalReaders:
 
     def _errors(self, name: str, errors: Floats, requests: Floats) -> _Reader:
         judge = AnswerJudge([Symptom.ERRORS], self._service_of, self._step_s, self._joins)
+        self._quiet_rows.check_answers(Symptom.ERRORS, errors, requests)
 
         def read(begins: Sequence[int], end: int) -> list[RequestCounts]:
             judge.add(requests[end - 1], {Symptom.ERRORS: errors[end - 1]})
@@ -155,6 +165,7 @@ class SignalReaders:
         )
         requests = np.where(np.nansum(requests, axis=0) > 0.0, requests, np.nan)
         bad_share = np.fmin(np.fmax(bad / np.where(requests > 0.0, requests, np.nan), 0.0), 1.0)
+        self._quiet_rows.check_durations(values, requests)
 
         def read(begins: Sequence[int], end: int) -> list[GaugeValues]:
             judge.add(values[end - 1], requests[end - 1], bad_share[end - 1])
@@ -167,6 +178,8 @@ class SignalReaders:
         """Return the reader of statuses. The signal is there from the first server on that is found to reject."""
         judge = AnswerJudge([Symptom.REDIRECTS, Symptom.REJECTED], self._service_of, self._step_s, self._joins)
         (redirects, rejections, _, answers), has_rejected = statuses, np.zeros(len(self._service_of), np.bool_)
+        self._quiet_rows.check_answers(Symptom.REDIRECTS, redirects, answers)
+        self._quiet_rows.check_answers(Symptom.REJECTED, rejections, answers)
 
         def read(begins: Sequence[int], end: int) -> list[RequestCounts]:
             judge.add(answers[end - 1], {Symptom.REDIRECTS: redirects[end - 1], Symptom.REJECTED: rejections[end - 1]})
@@ -202,7 +215,8 @@ def traffic_in(recording: Recording, signals: Sequence[RecordedSignal]) -> list[
     """The work of the servers in each row; empty unless their requests and their typical duration were recorded."""
     durations = [signal for signal in signals if signal.meaning is Meaning.SLOWNESS and not _TAIL.search(signal.name)]
     requests, errors = requests_and_errors(recording, signals)
-    if not durations or not recording.step_s:
+    step_s = recording.step_s
+    if not durations or not step_s:
         return []
     if not np.nansum(requests):  # no errors were recorded
         columns = [column for column, name in enumerate(recording.metrics) if meaning_of(name) is Meaning.REQUESTS]
@@ -210,10 +224,10 @@ def traffic_in(recording: Recording, signals: Sequence[RecordedSignal]) -> list[
             return []
         requests = counts_in(recording, durations[0].per or columns[:1])
     values = compared_values(recording.values, durations[0])
-    rates = requests / recording.step_s
+    rates = requests / step_s
     open_requests = rates * values * duration_unit_s(durations[0].name, values)  # Little's law
-    rows = zip(rates, np.nan_to_num(errors) / recording.step_s, open_requests, strict=True)
-    return [Traffic(recording.step_s, rate, rate, error_rate, is_open) for rate, error_rate, is_open in rows]
+    rows = zip(rates, np.nan_to_num(errors) / step_s, open_requests, strict=True)
+    return [Traffic(step_s, rate, rate, error_rate, is_open) for rate, error_rate, is_open in rows]
 
 
 class UsualLevel:

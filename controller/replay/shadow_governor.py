@@ -158,6 +158,11 @@ class ShadowGovernor:
         self._decide(assessment, parameters, moment.at_s)
         return self._decisions[earlier:]
 
+    @property
+    def is_idle(self) -> bool:
+        """Whether it had nothing to decide at the latest tick."""
+        return self._quiet_ticks > 0
+
     def _is_quiet(self, assessment: Assessment) -> bool:
         """Whether the governor of a fleet has nothing to decide, since no server is suspected or remembered as bad."""
         findings = assessment.findings
