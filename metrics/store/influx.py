@@ -47,7 +47,7 @@ from metrics.store.spool import BYTES_MAX, CLOSE_TIMEOUT_S, Outbox, Pace, Refuse
 from metrics.store.sqlite import DiskSpace
 from metrics.tls_trust import accept_old_authorities
 
-_COMPRESSION = 2  # level 9, the client's default, halves the throughput
+_COMPRESSION = 1  # level 2 saves a quarter of the bytes, and takes two thirds longer
 _SHAPE = re.compile(rb"((?:\\.|[^,\\ ])*)(?:\\.|[^\\ ])* ((?:\\.|[^=\\])*)", re.DOTALL)
 _WRITTEN, _BAD_REQUEST, _UNAUTHORIZED, _TOO_LARGE, _UNPROCESSABLE = 204, 400, 401, 413, 422
 _NO_SUCH_ROUTE = (404, 405)

@@ -148,7 +148,7 @@ class LineWriter:
         Raises:
             ValueError: the lengths differ.
         """
-        columns = [_column(escaped(name), values) for name, values in signals.items()]
+        columns = [part for name, values in signals.items() for part in _column(escaped(name), values)]
         prefixes = [self._of_node(node, self._cluster_of(node)) for node in nodes]
         ending_of = cache(lambda state: f"status={text_value(state)} {at_ns}")
         return _in_time(list(map("".join, zip(prefixes, *columns, map(ending_of, status), strict=True))), at_ns)
@@ -175,9 +175,13 @@ def _in_time(lines: list[str], at_ns: int) -> Lines:
     return Lines(lines, 0) if TIME_MIN_NS <= at_ns <= TIME_MAX_NS else Lines([], len(lines))
 
 
-def _column(key: str, values: ArrayLike) -> list[str]:
-    """One field of many lines, each followed by a comma; "" where the value is not finite."""
+def _column(key: str, values: ArrayLike) -> list[list[str]]:
+    """The keys, numbers and commas of one field in many lines; all three are "" where the value is not finite."""
+    floats = np.ascontiguousarray(values, np.float64)
     # orjson writes the shortest exact form of a float, as `repr` does, in a tenth of the time.
-    numbers = orjson.dumps(np.ascontiguousarray(values, np.float64), option=orjson.OPT_SERIALIZE_NUMPY)[1:-1].decode()
-    fields = f"{key}=" + numbers.replace(",", f",\n{key}=") + ","
-    return fields.replace(f"{key}=null,", "").split("\n") if numbers else []
+    numbers = orjson.dumps(floats, option=orjson.OPT_SERIALIZE_NUMPY)[1:-1].decode().split(",")[: floats.size]
+    parts = [[f"{key}="] * floats.size, numbers, [","] * floats.size]
+    for line in np.flatnonzero(~np.isfinite(floats)).tolist():
+        for part in parts:
+            part[line] = ""
+    return parts
