@@ -19,6 +19,8 @@ _OTHER_SECTIONS = frozenset(
 _DEFAULT_ALGORITHMS = ("roundrobin", "random")  # depending on the version
 _UNNAMED_ALGORITHMS = ("", "none", "unknown")
 _VARIABLE = re.compile(r"\$(?:\{[^}]*\}|\w+)")
+_NBSRV = re.compile(r"(?<= )nbsrv(?:\(([^)]*)\))? (?:-m int )?(?:(lt|le|gt|ge|eq) )?([\d$:]\S*)")
+_SERVERS_MAX = 10_000
 
 Lines = Sequence[tuple[str, ...]]  # the words of each line
 
@@ -64,6 +66,18 @@ def backend_settings(config: Iterable[str]) -> dict[str, list[tuple[str, ...]]]:
         else:
             lines.append((ConditionalLine if conditions else tuple)((keyword, *arguments)))
     return {name: section_lines for (kind, name), section_lines in sections.items() if kind in ("backend", "listen")}
+
+
+def counts_in_rules(config: Sequence[str]) -> dict[str, set[int]]:
+    """For each backend, the numbers of servers at which a rule with `nbsrv` changes if one more leaves."""
+    counts: dict[str, set[int]] = {}
+    for section, lines in {"": _split(config), **backend_settings(config)}.items():
+        for backend, operator, number in (match for line in lines for match in _NBSRV.findall(" ".join(line))):
+            steps = {"lt": [0], "ge": [0], "le": [1], "gt": [1]}.get(operator, [0, 1])
+            # IACE does not evaluate a variable or a range, so any number may matter.
+            numbers = [int(number) + step for step in steps] if number.isdecimal() else range(_SERVERS_MAX)
+            counts.setdefault(backend or section, set()).update(numbers)
+    return counts
 
 
 def differences(config: Sequence[str], running: RunningSetup) -> Iterator[str]:

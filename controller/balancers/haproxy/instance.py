@@ -4,7 +4,7 @@ import logging
 import math
 import time
 from collections import Counter, defaultdict
-from collections.abc import Collection, Mapping, Sequence, Set as AbstractSet
+from collections.abc import Collection, Iterator, Mapping, Sequence, Set as AbstractSet
 from dataclasses import dataclass, replace
 from typing import Any
 
@@ -17,7 +17,7 @@ from controller.balancers.haproxy.loaded import LoadedConfig
 from controller.balancers.haproxy.maintenance import Maintenance
 from controller.balancers.haproxy.own_drains import OwnDrains
 from controller.balancers.haproxy.probe_hints import ConfiguredHints
-from controller.balancers.haproxy.routing import BY_RULES, Routing
+from controller.balancers.haproxy.routing import BY_COUNT, BY_RULES, Routing
 from controller.balancers.haproxy.runtime_api import StatsSocket
 from controller.balancers.haproxy.servers import OWN_DRAIN, CheckStatus, Server, ServerStatistics
 from controller.balancers.haproxy.standbys import IdleBackends, Standbys
@@ -147,7 +147,8 @@ class Balancer:
         """Its servers, as of the latest read."""
         backups, with_backup = self._waiting_backups()
         waiting = (backups | answers.unused_entries(self.servers) | self.down_by_design.keys()) - isolated_nodes
-        drain_problems = dict.fromkeys(self.routing.by_rules, BY_RULES)
+        drain_problems = dict.fromkeys(map(self._backends.path, self._needed_by_rules()), BY_COUNT)
+        drain_problems |= dict.fromkeys(self.routing.by_rules, BY_RULES)
         members = {}
         for name, server in {**self.servers, **self._flapping}.items():
             serves = server.serving
@@ -183,6 +184,15 @@ class Balancer:
         for name in self._isolated_before:
             members[name].session_command = self._session_command(name)
         return members
+
+    def _needed_by_rules(self) -> Iterator[str]:
+        """The servers whose drain would trigger a rule with `nbsrv`, which often takes a whole site offline."""
+        for backend, counts in self.routing.counts_in_rules.items():
+            usable = [name for name, server in self.servers.items() if server.backend == backend and server.serving]
+            active = [name for name in usable if not self._is_backup(name)]
+            is_replaced = len(active) == 1 and len(usable) > 1  # `nbsrv` then counts a backup
+            if len(active) in counts and not is_replaced:
+                yield from active
 
     def _session_command(self, node: str) -> str:
         """The command by which an operator moves a server's sessions."""
@@ -307,6 +317,8 @@ class Balancer:
 
     def drain(self, node: str, ends_s: float) -> str:
         """Drain a server that is in service; returns HAProxy's reason for a refusal, else ""."""
+        if node in self._needed_by_rules():  # after another drain of the same tick
+            return BY_COUNT
         server = self.servers[node]
         self.maintenance.forget(node, ends_s)
         if server.has_dns_record:  # each answer of DNS would set its weight again

@@ -11,13 +11,14 @@ from collections.abc import Collection, Iterable, Mapping, Sequence, Set as Abst
 
 from controller.balancers.haproxy import choice
 from controller.balancers.haproxy.choice import REQUESTS_MIN
-from controller.balancers.haproxy.config_file import backend_settings
+from controller.balancers.haproxy.config_file import backend_settings, counts_in_rules
 from controller.balancers.haproxy.loaded import LoadedConfig, Statistics
 from controller.balancers.haproxy.runtime_api import StatsSocket
 from controller.balancers.haproxy.servers import BackendStatistics, ServerStatistics
 from metrics.server_choice import ANY_SERVER, Choice, tightest
 
 BY_RULES = "HAProxy selects it by a rule such as `use-server`, which sends it requests also while it is drained"
+BY_COUNT = "a rule of HAProxy counts the servers with `nbsrv`, and would take effect with one less"
 _TABLE = re.compile(r"^# table: ([^,]+), type: (\w+)", re.MULTILINE)
 
 _TableTypes = Mapping[str, Collection[str]]  # such as "ip" or "string", by backend
@@ -31,6 +32,7 @@ class Routing:
         hashed: the backends in which a hash keeps clients at their servers.
         remapping: those of them whose hash is not known to be consistent.
         by_load: the backends that choose the server with the fewest open requests.
+        counts_in_rules: by backend, the numbers of servers below which a rule takes effect.
         choices: what chooses the requests of each server.
         lacks_requests: whether the configuration is unknown, and the statistics are too young to take its place.
     """
@@ -40,6 +42,7 @@ class Routing:
         self.hashed: AbstractSet[str] = frozenset()
         self.remapping: AbstractSet[str] = frozenset()
         self.by_load: AbstractSet[str] = frozenset()
+        self.counts_in_rules: Mapping[str, AbstractSet[int]] = {}
         self.choices: Mapping[str, Choice] = {}
         self.lacks_requests = False
         self._lines: Sequence[str] | None = None  # of the configuration
@@ -95,6 +98,7 @@ class Routing:
         self._lines = lines
         self._algorithms = algorithms
         variables = choice.variables_in(lines or ())
+        self.counts_in_rules = counts_in_rules(lines or ())
         self._configured = {}
         for name, settings in backend_settings(lines or ()).items():
             self._configured[name] = choice.configured_choice(settings, variables, algorithms.get(name, ""))

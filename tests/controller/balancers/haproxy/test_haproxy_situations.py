@@ -11,8 +11,8 @@ from controller.balancers.backends import EVERY_BACKEND
 from controller.balancers.haproxy import HAProxyKind, instance
 from controller.balancers.haproxy.drain import HAProxy
 from controller.balancers.haproxy.loaded import LoadedConfig
-from controller.balancers.haproxy.routing import BY_RULES, consistent_backends
-from controller.balancers.kind import Mark
+from controller.balancers.haproxy.routing import BY_COUNT, BY_RULES, consistent_backends
+from controller.balancers.kind import BalancerRefusedError, Mark
 from controller.balancers.weights import Reductions
 from metrics.server_choice import Chooser
 from testbed.real import real_servers
@@ -174,6 +174,19 @@ def test_a_server_that_a_rule_selects_cannot_be_drained(tmp_path, webs, balanced
             members(actuator, "shop/s1")
             actuator.restore("shop/s1", MARK, DEADLINE_S)
         assert [own.drain_problem for own in members(actuator).values()] == [BY_RULES, "", ""]
+
+
+@pytest.mark.parametrize("condition", ["nbsrv(shop) lt 2", "nbsrv le 1", "nbsrv(shop) -m int eq 1"])
+def test_no_drain_triggers_a_rule_that_counts_the_servers(tmp_path, webs, condition):
+    """The first of three servers may leave. A second drain would turn every client away."""
+    rule = f"http-request deny if {{ {condition} }}"
+    with governed(tmp_path, {"shop": servers_of(webs)}, rule) as (haproxy, actuator):
+        assert not any(member.drain_problem for member in members(actuator).values())
+        actuator.isolate("shop/s1", MARK, DEADLINE_S)
+        with pytest.raises(BalancerRefusedError, match="nbsrv"):
+            actuator.isolate("shop/s2", MARK, DEADLINE_S)
+        assert [member.drain_problem for member in members(actuator, "shop/s1").values()] == ["", BY_COUNT, BY_COUNT]
+        urllib.request.urlopen(haproxy.fronts["shop"]).close()
 
 
 def test_a_server_whose_clients_stick_to_it_can_be_drained(tmp_path, webs):
