@@ -13,7 +13,7 @@ import math
 import sys
 from bisect import bisect_left
 from collections import defaultdict, deque
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import dataclass, field
 from operator import attrgetter
 from typing import Any, NamedTuple, Self
@@ -158,8 +158,13 @@ class AccountBook:
             elif not net and self._is_like_a_new_one(account) and name not in self.differences:
                 del accounts[name]  # or accounts that are used once would fill the memory
 
-    def compare(self, balances: Mapping[str, int], moment: Moment, rounded: Collection[str] = ()) -> None:
-        """Take in reported balances, and judge earlier ones of the same accounts. `rounded` may be binary floats."""
+    def compare(
+        self, balances: Mapping[str, int], moment: Moment, may_be_float: Callable[[str], bool] = lambda _name: False
+    ) -> None:
+        """Take in reported balances, and judge earlier ones of the same accounts.
+
+        `may_be_float` says whether an account's balance may be a binary float. It is slow, and asked only in doubt.
+        """
         doubtful = {}
         for name, balance in balances.items():
             account = self._account(name)
@@ -172,7 +177,7 @@ class AccountBook:
         for name, balance in doubtful.items():
             account = self.accounts[name]
             needed_height = max(self.height, moment.tip_height)
-            reading = Reading(balance, moment, self.height, needed_height, name in rounded, held_until[name])
+            reading = Reading(balance, moment, self.height, needed_height, may_be_float(name), held_until[name])
             is_new = all(earlier.balance != balance for earlier in account.readings)
             has_news |= is_new and account.openings is not None and not self._fitting(account, reading)
             account.readings.append(reading)

@@ -246,15 +246,18 @@ class AccountAudit:
             is_unknown = name not in book.accounts or book.accounts[name].openings is None
             if wallet.opening is not None and is_unknown and not book.is_complete and not self.followed_from:
                 book.open(name, units(wallet.opening))
-        rounded = {name for name in balances if name not in wallets or is_rounded(wallets[name].balance)}
-        book.compare(balances, moment, rounded)
+
+        def may_be_float(name: str) -> bool:
+            return name not in wallets or is_rounded(wallets[name].balance)
+
+        book.compare(balances, moment, may_be_float)
         self.compared = len(balances)
         # The first answers may lag, and so lack an account. One that appears later has started empty.
         if self._first_listed_s is None:
             self._first_listed_s = moment.now_s
         book.is_complete |= moment.now_s - self._first_listed_s >= CONFIRM_S
         if not book.unassigned:
-            self._snapshots.compare(book, balances, moment, is_rounded=len(rounded) == len(balances))
+            self._snapshots.compare(book, balances, moment, may_be_float)
 
     def _compare_next(self, plant: Plant, state: LedgerState, moment: Moment) -> Iterator[None]:
         """Read the accounts that are in doubt, and the next of the others."""

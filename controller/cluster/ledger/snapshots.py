@@ -6,7 +6,7 @@ like a single account.
 """
 
 from collections import Counter, deque
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import NamedTuple
 from zlib import crc32
 
@@ -48,10 +48,12 @@ class SnapshotCheck:
         """Add the changes of the next entry."""
         self.sums.apply(height, [(_SUM, _weighted_sum(changes))])
 
-    def compare(self, book: AccountBook, balances: Mapping[str, int], moment: Moment, *, is_rounded: bool) -> None:
+    def compare(
+        self, book: AccountBook, balances: Mapping[str, int], moment: Moment, may_be_float: Callable[[str], bool]
+    ) -> None:
         """Take in the balances of all accounts. Once their moment is known, they settle the openings in `book`."""
         weighted_sum = _weighted_sum(balances.items())
-        self.sums.compare({_SUM: weighted_sum}, moment, [_SUM] if is_rounded else [])
+        self.sums.compare({_SUM: weighted_sum}, moment, lambda _sum: all(map(may_be_float, balances)))
         self._snapshots.append(_Snapshot(moment.now_s, book.height, balances))
         while len(self._snapshots) > 1 and moment.now_s - self._snapshots[1].now_s >= CONFIRM_S:
             self._snapshots.popleft()
