@@ -114,6 +114,7 @@ def _daemon_ms(iace: Installation) -> tuple[float, float]:
         cluster.serving(["qecs", "serve", "--nodes", f"{NODES}", "--port", "0"], 900, "/nodes"),
     ):
         settings = f'plant.kind = "http"\nplant.url = "{cluster.url}"\ninfluxdb.url = "{influxdb.url}"\n'
+        settings += "api.burst = 1e6\n"  # a slow answer counts as many requests
         (iace.directory / "cluster.toml").write_text(settings, encoding="utf-8")
         with iace.serving(["govern", "--config", "cluster.toml"], 900):
             tick_ms = _busy_ms(iace, "/metrics", SCRAPES) / (SCRAPES * SCRAPE_S)
