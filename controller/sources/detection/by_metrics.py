@@ -116,9 +116,10 @@ class PrometheusEvidence(EvidenceSource):
             ticks = verdicts.added_to(
                 self._with_warm_ups(part, part, moment), scrape, span.step_s, part_ends_s, members or ()
             )
-            # The load only matters for what the peers of a bad server can take.
-            has_fault = any(counts.proven for tick in ticks for counts in fleet_of(tick)[0].counts.requests)
-            yield from with_past_traffic(ticks, scrape, moment, span.step_s) if has_fault else ticks
+            # The load only matters for what the peers of a bad server can take. Gauges are judged later.
+            counts = [fleet_of(tick)[0].counts for tick in ticks]
+            may_have_fault = any(tick.gauges or any(signal.proven for signal in tick.requests) for tick in counts)
+            yield from with_past_traffic(ticks, scrape, moment, span.step_s) if may_have_fault else ticks
 
     def close(self) -> None:
         """Close the connection, and store what is usual."""

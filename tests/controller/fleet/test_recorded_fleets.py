@@ -34,7 +34,7 @@ def _programs():
 
 @pytest.fixture
 def _peers_have_room(monkeypatch):
-    """Without response times, IACE would only report the bad server of a small service."""
+    """IACE would only report a bad server if its peers are busy, or in a small service without response times."""
     monkeypatch.setenv("IACE_ISOLATION__CHECKS_CAPACITY", "false")
 
 
@@ -46,6 +46,7 @@ def backtested(fleet, capsys):
         yield config, isolated(config, capsys)
 
 
+@pytest.mark.usefixtures("_peers_have_room")
 def test_server_with_more_requests_to_slow_routes_is_not_isolated(tmp_path, capsys):
     """Servers are compared route by route, and only a server that is slower on the same routes is isolated."""
     fleet = RecordedFleet(tmp_path, span_s=1800)

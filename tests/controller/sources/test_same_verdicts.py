@@ -104,7 +104,8 @@ def by_table(requests, directory):
         cells = f"s{SERVICE_OF[at[1]]},{NAMES[at[1]]},{total[at]},{counts[2][at]},{counts[1][at]},{mean_ms}"
         lines.append(f"{1_772_524_800 + STEP_S * at[0]:.0f},{cells}")
     (directory / "table.csv").write_text("\n".join(lines) + "\n", encoding="utf-8")
-    return backtest("--from", directory / "table.csv")
+    (directory / "iace.toml").write_text("isolation.checks_capacity = false\n", encoding="utf-8")  # as in `CONFIG`
+    return backtest("--from", directory / "table.csv", "--config", directory / "iace.toml")
 
 
 def by_histograms(requests, directory):
