@@ -1,6 +1,6 @@
 # `iace` in an image: what is installed is the wheel of this tree with the versions of constraints.txt, and what builds
 # it stays behind. How it is run: docker-compose.yml and docs/operation.md.
-FROM python:3.11.15-slim-bookworm AS builder
+FROM python:3.14.8-slim-bookworm AS builder
 ENV PIP_CONSTRAINT=/src/constraints.txt \
     PIP_BUILD_CONSTRAINT=/src/constraints.txt \
     PIP_DISABLE_PIP_VERSION_CHECK=1 \
@@ -24,7 +24,7 @@ RUN pip wheel --wheel-dir /wheels '.[postgresql]' \
     && pip --python /opt/iace/bin/python install --no-index --find-links /wheels /wheels/iace-*.whl /wheels/psycopg-*.whl \
        /wheels/psycopg_binary-*.whl
 
-FROM python:3.11.15-slim-bookworm
+FROM python:3.14.8-slim-bookworm
 # A volume that is mounted for the first time takes the owner of the directory that it covers.
 RUN pip uninstall --yes --root-user-action ignore pip setuptools wheel \
     && groupadd --gid 10001 iace \

@@ -1,20 +1,21 @@
-# A fresh machine needs Python 3.11 or newer and make. Everything is installed into .venv, nothing elsewhere.
+# A fresh machine needs Python 3.14 and make. Everything is installed into .venv, nothing elsewhere.
 #   make run ARGS="--scenario cluster-fault"
 # make ends in 2 whatever a recipe ends in; where the exit code matters, call .venv/bin/iace.
 
-PYTHON ?= python3
+# orjson has no build for a newer Python yet. `make stack` only starts containers, which any Python can.
+PYTHON ?= python3.14
 ARGS ?=
 SINCE ?= $(shell git rev-parse --quiet --verify origin/main || echo HEAD)
 VENV := .venv
 BIN := $(VENV)/bin
 PIP := $(BIN)/python -m pip install --quiet --disable-pip-version-check -c constraints.txt
-NEEDED := it takes Python 3.11 or newer with venv (Debian: apt install python3 python3-venv), or name one with PYTHON=
+NEEDED := it takes Python 3.14 with venv: install it (such as by uv python install 3.14), or name one with PYTHON=
 # Each worker reads all test files; what pytest makes of them is kept, also where Python is told to keep nothing.
 PYTEST := PYTHONDONTWRITEBYTECODE= OPENBLAS_NUM_THREADS=1 $(BIN)/python -m pytest --dist loadgroup
 
 .DEFAULT_GOAL := help
 .NOTPARALLEL:
-.PHONY: help run stack demo-fleet has-haproxy test changed proof score score-days score-clusters compiled lint docs wheel deb deb-test versions check night bench explore simulate crashes failovers soak clean
+.PHONY: help run stack demo-fleet has-haproxy test changed proof score score-days score-clusters compiled lint docs wheel deb deb-test check night bench explore simulate crashes failovers soak clean
 
 help:  ## list the targets
 	@sed -n '/^[a-z-]*:.*## /{s/:.*## */            /;s/^\(.\{12\}\) */  make \1/;p;}' $(firstword $(MAKEFILE_LIST))
@@ -23,7 +24,7 @@ run: $(VENV)/installed  ## govern the embedded cluster through all phases, with 
 	@$(BIN)/iace run $(or $(ARGS),--scenario byzantine-node $(if $(wildcard iace.toml),--config /dev/null --data-dir .iace/demo))
 
 stack:  ## start docker-compose.yml: a cluster, IACE, Prometheus, Alertmanager, InfluxDB, Grafana
-	@$(PYTHON) deploy/compose/start.py
+	@$(if $(filter file,$(origin PYTHON)),python3,$(PYTHON)) deploy/compose/start.py
 
 demo-fleet: has-haproxy $(VENV)/installed  ## a web server behind HAProxy fails, and IACE restarts it
 	@$(BIN)/python examples/demo_fleet.py
@@ -63,18 +64,14 @@ deb: $(VENV)/installed-test  ## build the Debian package for machines with HAPro
 	@rm -f dist/iace_*.deb  # each commit has another version, and apt must find only one
 	@$(BIN)/python deploy/debian/build.py
 
-deb-test:  ## install, upgrade and remove that package in a copy of this machine; needs root
-	@/usr/bin/python3 .ci/deb.py
-
-versions:  ## some tests with Python 3.14, and with older dependencies; ARGS: --all
-	@$(PYTHON) .ci/versions.py $(ARGS)
+deb-test: $(VENV)/installed  ## install, upgrade and remove that package in a copy of this machine; needs root
+	@$(BIN)/python .ci/deb.py
 
 check: compiled  ## every check, for a release; a second call continues with those that have not passed on this code
 	@$(BIN)/python .ci/gate.py --all $(ARGS)
 
-night: explore crashes simulate  ## long repetitions of what CI samples, and every version of Python
+night: explore crashes simulate  ## long repetitions of what CI samples
 	@$(PYTEST) -n 2 -m night
-	@$(PYTHON) .ci/versions.py --all
 
 bench: compiled  ## every benchmark that feeds the manual
 	@failed=0; for bench in benchmarks/scoreboard.py benchmarks/bench_*.py; do \
@@ -120,5 +117,5 @@ $(VENV)/installed-test: $(VENV)/installed
 	@touch $@
 
 $(BIN)/python:
-	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11))' || { echo 'make: $(NEEDED)' >&2; exit 1; }
+	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 14))' || { echo 'make: $(NEEDED)' >&2; exit 1; }
 	@$(PYTHON) -m venv $(VENV) || { rm -rf $(VENV); echo 'make: $(NEEDED)' >&2; exit 1; }

@@ -62,7 +62,7 @@ def main() -> int:
         mount -t tmpfs none {directory}/root/run
         cp {package} {directory}/root/package.deb
         ip link set lo up
-        exec chroot {directory}/root /usr/bin/python3 {Path(__file__).resolve()} {INSIDE} /package.deb
+        exec chroot {directory}/root {sys.executable} {Path(__file__).resolve()} {INSIDE} /package.deb
         """
         private = ("unshare", "--mount", "--net", "--pid", "--fork", "--kill-child")
         return subprocess.run([*private, "sh", "-c", script], check=False).returncode
@@ -73,6 +73,8 @@ def check(package: Path) -> None:
     _install(_older(package))
     require("haproxy" in _output("id", "-nG", "iace"), "the user iace is in the group haproxy")
     require(TIMER.is_symlink(), "the timer that readmits servers after IACE's end is enabled")
+    authorities = "import os, ssl; print(os.path.realpath(ssl.get_default_verify_paths().cafile))"
+    require(_output("/opt/iace/bin/python", "-c", authorities).startswith("/etc/ssl/"), "it trusts the machine's CAs")
     with contextlib.ExitStack() as stack:
         _start_haproxy(stack)
         service = _start_service(stack)
@@ -146,7 +148,7 @@ def _start_haproxy(stack: contextlib.ExitStack) -> None:
     stack.enter_context(_running("haproxy", "-db", "-f", str(config)))
     clients = "import time, urllib.request as u\nwhile 1: u.urlopen('http://127.0.0.1:9000/').read(); time.sleep(0.05)"
     until(_answers, "HAProxy answers", 10.0)
-    stack.enter_context(_running("python3", "-c", clients))
+    stack.enter_context(_running(sys.executable, "-c", clients))
 
 
 def _answers() -> bool:

@@ -10,7 +10,7 @@ SECONDS_FILE = ROOT / ".ci" / "seconds.json"
 QUICK_TESTS = "make test"
 SCOREBOARDS = ("make score", "make score-days")
 UNFAMILIAR_CLUSTERS = "make score-clusters"
-BUILDS = ("make lint", "make wheel", "make deb deb-test", "make versions")
+BUILDS = ("make lint", "make wheel", "make deb deb-test")
 TARGETS = (*BUILDS, QUICK_TESTS, *SCOREBOARDS, UNFAMILIAR_CLUSTERS)
 
 PART_MAX_S = 150.0  # a file that needs more processor time runs in parts
@@ -29,7 +29,7 @@ class Job(NamedTuple):
     def __str__(self) -> str:
         return self.name if self.part == "1/1" else f"{self.name} --part {self.part}"
 
-    def in_parts(self, parts: int) -> list["Job"]:
+    def in_parts(self, parts: int) -> list[Job]:
         """Divide the job's tests among several jobs."""
         return [self._replace(part=f"{part}/{parts}") for part in range(1, parts + 1)]
 

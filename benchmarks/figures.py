@@ -81,7 +81,7 @@ class _SaveAction(argparse.Action):
         try:
             changes = _git("status", "--porcelain", "--", *MEASURED_PATHS, f":!{RESULTS}")
             commit = _git("rev-parse", "HEAD")
-        except (OSError, subprocess.CalledProcessError):
+        except OSError, subprocess.CalledProcessError:
             parser.error(f"--save: needs git, and a clone in {ROOT}")
         if changes:
             parser.error(f"--save: a result names its commit, so commit these changes first:\n{changes}")

@@ -1,11 +1,7 @@
 """Copies the large records of an observation, which each stage of a tick adds a few fields to."""
 
-from typing import TypeVar
 
-_Record = TypeVar("_Record")
-
-
-def changed(record: _Record, /, **changes: object) -> _Record:
+def changed[Record](record: Record, /, **changes: object) -> Record:
     """Return `dataclasses.replace(record, **changes)`, for a dataclass without slots or `__post_init__`.
 
     That function sets every field anew, which is slow for a frozen class with dozens of them.

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Hashable, Mapping, Sequence
 from dataclasses import dataclass, field, fields
 from enum import IntEnum, StrEnum
-from typing import Any, NamedTuple, TypeAlias, TypeVar
+from typing import Any, NamedTuple
 
 import numpy as np
 from numpy.typing import NDArray
@@ -26,11 +26,11 @@ Floats = NDArray[np.float64]
 Bools = NDArray[np.bool_]
 Indices = NDArray[np.intp]
 
-NodeId: TypeAlias = str
-ClusterId: TypeAlias = str
-ServiceId: TypeAlias = str
+NodeId = str
+ClusterId = str
+ServiceId = str
 
-PerNode: TypeAlias = float | Floats
+PerNode = float | Floats
 """A value for all nodes, or float64[N], one for each."""
 
 ONE_SERVICE: tuple[ServiceId, ...] = ("",)  # of a plant whose nodes all do the same work, if nothing names that
@@ -773,9 +773,6 @@ ANSWER_S = 2.0  # a request that waits for longer counts as unanswered
 LEVELS = (Count.WAITING, Count.SERVICE_QUEUED)  # the rows that are not added up over time
 
 
-AnyFloat = TypeVar("AnyFloat", bound=np.floating[Any])
-
-
 def in_both(before: Sequence[Hashable], now: Sequence[Hashable]) -> tuple[Indices, Indices]:
     """Indices in `before` and in `now` of the names that are in both."""
     if before == now:  # as at nearly every tick
@@ -786,7 +783,9 @@ def in_both(before: Sequence[Hashable], now: Sequence[Hashable]) -> tuple[Indice
     return source, target
 
 
-def columns_of(values: NDArray[AnyFloat], names: tuple[str, ...], servers: tuple[str, ...]) -> NDArray[AnyFloat]:
+def columns_of[AnyFloat: np.floating[Any]](
+    values: NDArray[AnyFloat], names: tuple[str, ...], servers: tuple[str, ...]
+) -> NDArray[AnyFloat]:
     """The columns of these `servers`, in their order; NaN for a server that is missing in `names`."""
     if names == servers:
         return values

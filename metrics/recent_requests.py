@@ -40,7 +40,7 @@ class RecentRequests(NamedTuple):
     examples: Sequence[ExampleRequest] = ()
     are_connections: bool = False
 
-    def shifted(self, by_s: float) -> "RecentRequests":
+    def shifted(self, by_s: float) -> RecentRequests:
         """The same requests by a clock that is so much ahead."""
         examples = tuple(example._replace(at_s=example.at_s + by_s) for example in self.examples)
         return self._replace(until_s=self.until_s + by_s, examples=examples)

@@ -4,14 +4,13 @@ With a few servers, the time goes into numpy's handling of arguments, not into a
 measures a tick. Code that runs rarely should use numpy's own functions.
 """
 
-from typing import Any, TypeVar
+from typing import Any
 
 import numpy as np
 from numpy.typing import NDArray
 
 _BOOL = np.dtype(np.bool_)
 _Floats = NDArray[np.float64]
-_AnyFloat = TypeVar("_AnyFloat", bound=np.floating[Any])
 
 
 def has_any(values: NDArray[Any] | np.bool_) -> bool:
@@ -30,7 +29,8 @@ def has_all(values: NDArray[Any]) -> bool:
 
 def indices_of(values: NDArray[Any]) -> NDArray[np.intp]:
     """Return `np.flatnonzero(values)` for an array with one axis."""
-    return values.nonzero()[0]
+    indices: NDArray[np.intp] = values.nonzero()[0]
+    return indices
 
 
 def clipped(values: _Floats | float, lowest: _Floats | float, highest: _Floats | float) -> _Floats:
@@ -38,6 +38,6 @@ def clipped(values: _Floats | float, lowest: _Floats | float, highest: _Floats |
     return np.minimum(np.maximum(values, lowest), highest)
 
 
-def nan_as_zero(values: NDArray[_AnyFloat]) -> NDArray[_AnyFloat]:
+def nan_as_zero[AnyFloat: np.floating[Any]](values: NDArray[AnyFloat]) -> NDArray[AnyFloat]:
     """Return `np.nan_to_num(values)`."""
     return values.copy() if has_all(np.isfinite(values)) else np.nan_to_num(values)

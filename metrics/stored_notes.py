@@ -3,9 +3,6 @@
 import logging
 from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import TypeVar
-
-_Note = TypeVar("_Note")
 
 _log = logging.getLogger(f"iace.{__name__}")
 
@@ -15,7 +12,7 @@ class _Numbered:
     version: int = 1  # the first notes had no number
 
 
-def read_note(name: str, text: str | None, formats: Mapping[int, type[_Note]], loss: str) -> _Note | None:
+def read_note[Note](name: str, text: str | None, formats: Mapping[int, type[Note]], loss: str) -> Note | None:
     """Return a note in the class of its format; None if there is none, or if it is discarded.
 
     Args:

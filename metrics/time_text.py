@@ -30,7 +30,7 @@ def date_time(unix_s: float) -> str:
     """A moment: "2026-01-31 12:00:00Z". Seconds are cut and not rounded, so that nothing is dated later than it was."""
     try:
         return f"{_iso_text(math.floor(unix_s) * 1000, 'seconds')}Z".replace("T", " ")
-    except (OverflowError, ValueError):  # a plant's clock may show anything
+    except OverflowError, ValueError:  # a plant's clock may show anything
         return f"{unix_s:g} s"
 
 
@@ -133,7 +133,7 @@ def unix_time(text: str, now_s: float | None = None) -> float:
             if written.endswith(" ago"):
                 return now_s - duration_s(written.removesuffix(" ago"))
         return _read(written, now_s)
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         raise ValueError(f"{text[:40]!r} is not a time: write it like 2026-01-31T12:00:00Z") from None
 
 

@@ -4,7 +4,7 @@ import ssl
 
 
 def accept_old_authorities(context: ssl.SSLContext) -> ssl.SSLContext:
-    """Let a client's context accept authorities without key identifiers, which Python refuses since 3.13.
+    """Let a client's context accept authorities without key identifiers, which Python refuses by default.
 
     Many companies have such authorities. Chain, dates, purpose and host name are verified as before.
     """

@@ -64,7 +64,7 @@ class Header:
         return fields
 
     @classmethod
-    def from_text(cls, text: str) -> "Header":
+    def from_text(cls, text: str) -> Header:
         """Return the header with this `canonical` text. Raises ValueError if it is not one."""
         try:
             fields = json.loads(text)

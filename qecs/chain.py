@@ -76,7 +76,7 @@ class Ledger:
         cluster_bounds: int64, shape (clusters + 1,): cluster c owns the nodes `bounds[c] : bounds[c + 1]`.
     """
 
-    def __init__(self, file: "ChainFile") -> None:
+    def __init__(self, file: ChainFile) -> None:
         self._file = file
         self._tampered: dict[int, Block] = {}  # altered on purpose, in memory only
         self._forked_nodes: list[int] = []
@@ -104,7 +104,7 @@ class Ledger:
         *,
         directory: Path | None = None,
         bodies_max: int | None = None,
-    ) -> "Ledger":
+    ) -> Ledger:
         """Return a new ledger that starts with `balances`.
 
         Args:
@@ -127,7 +127,7 @@ class Ledger:
         return cls(ChainFile(directory, state, [Block(header, header.hash(), body)]))
 
     @classmethod
-    def recover(cls, directory: Path) -> "Ledger":
+    def recover(cls, directory: Path) -> Ledger:
         """Return the ledger persisted in `directory`, verified.
 
         Raises:

@@ -7,14 +7,11 @@ from __future__ import annotations
 
 import math
 from bisect import bisect_left
-from typing import TypeVar
 
 import numpy as np
 from numpy.typing import NDArray
 
 from qecs.errors import InvalidRequestError, UnknownTargetError
-
-T = TypeVar("T", np.float64, np.complex128)
 
 
 def default_clusters(nodes: int) -> int:
@@ -84,7 +81,7 @@ class Membership:
         peers: NDArray[np.int64] = active_nodes[active_nodes != node]
         return peers
 
-    def spread(self, of_cluster: NDArray[T]) -> NDArray[T]:
+    def spread[T: (np.float64, np.complex128)](self, of_cluster: NDArray[T]) -> NDArray[T]:
         """Gives each node the value of its cluster: shape (M,) to shape (N,)."""
         return of_cluster.repeat(self.sizes)
 

@@ -118,7 +118,7 @@ class CommitExecutor:
         _require_well_formed(request)
         try:
             content = sha256(canonical_json(dict(request)).encode("ascii")).hexdigest()
-        except (TypeError, ValueError, RecursionError):
+        except TypeError, ValueError, RecursionError:
             raise ValueError("the request is not plain JSON") from None
         amount, snapshot, latest_tick = request["amount"], self._cluster.snapshot, self._cluster.ledger.latest_tick
         fee = amount // FEE_DIVISOR

@@ -571,7 +571,7 @@ class Answer:
         return {name: field for name, field in fields.items() if not isinstance(field, float) or math.isfinite(field)}
 
     @classmethod
-    def repeat(cls, stored: Mapping[str, Any]) -> "Answer":
+    def repeat(cls, stored: Mapping[str, Any]) -> Answer:
         """The answer that the journal has stored for an idempotency key."""
         answer = cls(bool(stored["accepted"]), str(stored["answer"]), guard=stored.get("guard"), repeated=True)
         answer = replace(answer, proposal=stored.get("proposal"))

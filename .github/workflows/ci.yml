@@ -29,7 +29,7 @@ jobs:
       - uses: actions/checkout@v7
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.13"
+          python-version-file: .python-version
       - run: python -m pip install -c constraints.txt . pytest pytest-timeout pytest-xdist
       - run: python -m pytest --noconftest tests/end_to_end/test_any_system.py
 
@@ -45,7 +45,7 @@ jobs:
       - name: Install the basic tools
         run: |
           apt-get update
-          apt-get install -y --no-install-recommends bzip2 ca-certificates curl git iproute2 make procps python3
+          apt-get install -y --no-install-recommends bzip2 ca-certificates curl git iproute2 make procps
           git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - uses: actions/checkout@v7
         with:
@@ -54,6 +54,10 @@ jobs:
         with:
           micromamba-binary-path: /usr/local/bin/micromamba
           init-shell: none
+      - name: Install Python
+        run: |
+          micromamba create -y -q -p /opt/python -c conda-forge --override-channels "python=$(cat .python-version)"
+          ln -s /opt/python/bin/python3 /opt/python/bin/python3.[0-9][0-9] /usr/local/bin
       - name: Run the gate
         if: github.event_name == 'push' || github.event_name == 'pull_request'
         run: .ci/run

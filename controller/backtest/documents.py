@@ -89,9 +89,9 @@ class LogFinding(TypedDict):
     text: str
     slow_above: str | None
     lines: list[str]
-    parts: NotRequired[list["LogFinding"]]
+    parts: NotRequired[list[LogFinding]]
     pattern: NotRequired[str]  # "leaving", "daily", "weekly" or "frequent", if `text` states one
-    example: NotRequired["LogFinding"]  # a typical incident of the pattern
+    example: NotRequired[LogFinding]  # a typical incident of the pattern
 
 
 class RequestFigures(TypedDict):

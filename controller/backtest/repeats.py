@@ -18,7 +18,7 @@ def utc_offset_in(zone: str | None) -> UtcOffset:
     def offset_s(unix_s: float) -> float:
         try:
             offset = datetime.fromtimestamp(unix_s, ZoneInfo(zone)).utcoffset()
-        except (OverflowError, OSError, ValueError):  # a recording may have any times
+        except OverflowError, OSError, ValueError:  # a recording may have any times
             return 0.0
         return 0.0 if offset is None else offset.total_seconds()
 

@@ -24,7 +24,7 @@ class ActuatorTable(Section):
     kind: str = NONE
 
     @property
-    def balancer(self) -> "BalancerKind | None":
+    def balancer(self) -> BalancerKind | None:
         """None, because IACE only watches."""
         return None
 

@@ -3,12 +3,8 @@
 import threading
 import time
 from collections.abc import Callable, Collection
-from typing import Generic, TypeVar
 
 from metrics.errors import PlantError
-
-B = TypeVar("B")
-T = TypeVar("T")
 
 PROBE_S = 5.0  # the timeout of a question in the background
 SLOW_FAILURE_S = 0.1  # a balancer that fails more quickly, as with a refused connection, is simply asked again
@@ -18,7 +14,7 @@ CHECK_MIN_S = 0.15
 CHECK_FACTOR = 4.0  # times the duration of its latest probe, for which a check waits for a distant or busy balancer
 
 
-class FanOut(Generic[B]):
+class FanOut[B]:
     """Remembers which balancers hang. They are only probed, in the background, until they answer again.
 
     `probe` gets a balancer and a deadline in monotonic time, and raises `PlantError` without an answer. It may run
@@ -36,7 +32,7 @@ class FanOut(Generic[B]):
         self._latencies_s: dict[B, float] = {}  # of the latest probe
         self._checked_at = time.monotonic()
 
-    def ask_each(self, balancers: Collection[B], ask: Callable[[B, float], T], deadline: float) -> dict[B, T]:
+    def ask_each[T](self, balancers: Collection[B], ask: Callable[[B, float], T], deadline: float) -> dict[B, T]:
         """Return what `ask` gives for each balancer that answers; raise the last `PlantError` if none does.
 
         `ask` gets a balancer and its deadline. The time is divided, so that a balancer that begins to hang leaves

@@ -260,7 +260,7 @@ def _is_config(text: str, path: Path) -> bool:
     """Whether a file is a configuration of IACE, and not one with the rules of another program."""
     try:
         settings = load_toml(toml_text(text.encode()))
-    except (DocumentError, NotTextError):
+    except DocumentError, NotTextError:
         return False
     return bool(settings) or path.suffix not in (".cfg", ".json", ".yaml", ".yml")  # an empty file is valid TOML
 
@@ -401,7 +401,7 @@ def _of_fleet(
     return {**described, "at": moments, "configurations": [{"name": name, **outcomes[name]} for name in configs]}
 
 
-def _read_ahead(plant: FleetPlant, from_s: float, to_s: float) -> Generator[Observation, None, None]:
+def _read_ahead(plant: FleetPlant, from_s: float, to_s: float) -> Generator[Observation]:
     """The ticks of a past; Prometheus works on the next ones while these are replayed."""
     from concurrent.futures import ThreadPoolExecutor
 

@@ -323,7 +323,7 @@ def still_drained(data_dir: Path, deadline_s: float = _STATUS_S) -> list[str]:
         state = _journaled(journal_path(data_dir, DAEMON))
     except NewerFormatError as error:
         return [f"it is unknown which servers are still drained: {error}"]
-    except (OSError, ValueError, LookupError, IaceError):
+    except OSError, ValueError, LookupError, IaceError:
         return []
     if is_governed(file):
         return []

@@ -9,7 +9,7 @@ import math
 from collections.abc import Collection, Iterable, Mapping
 from fnmatch import fnmatchcase
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Literal, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Literal, Self
 
 from pydantic import BaseModel, Field, JsonValue, SecretStr, create_model, model_validator
 
@@ -147,8 +147,6 @@ _COMMON = frozenset(
 
 _OF_SERVICES = frozenset({"bad_min", "warm_up_s"})  # settings of a fleet that a service may override
 
-Model = TypeVar("Model", bound=BaseModel)
-
 
 def _optional(model: type[BaseModel], name: str, left_out: frozenset[str]) -> type[Section]:
     """The settings of a section, each of them not set unless it differs from the common one."""
@@ -214,7 +212,7 @@ class ServiceSettings(Section):
     """A separate table."""
 
 
-def merged(model: type[Model], common: Model, overrides: Iterable[BaseModel]) -> Model:
+def merged[Model: BaseModel](model: type[Model], common: Model, overrides: Iterable[BaseModel]) -> Model:
     """The common settings with those that are set in `overrides`, the strongest last."""
     changes = {key: value for override in overrides for key, value in override.model_dump(exclude_none=True).items()}
     return model.model_construct(common.model_fields_set | changes.keys(), **common.model_dump() | changes)

@@ -553,7 +553,7 @@ class FleetPlant(Plant):
             fleet = fleet.with_counts(early_signs={})
         if self._warm_ups_s and standing:
             usual_s = np.broadcast_to(fleet.counts.warm_up_s, len(topology.nodes)).tolist()
-            warm_ups_s = map(self._warm_ups_s.get, topology.nodes, usual_s)
+            warm_ups_s = map(self._warm_ups_s.get, topology.nodes, usual_s, strict=True)
             fleet = fleet.with_counts(warm_up_s=np.fromiter(warm_ups_s, np.float64))
             # A repair is judged at the end of its own warm-up.
             cold = {node for node in self._warm_ups_s if fleet.excuses.get(node) == EXCUSED[Excuse.COLD_CACHE]}

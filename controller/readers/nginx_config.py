@@ -40,12 +40,12 @@ class Directive:
 
     name: str
     arguments: tuple[str, ...]  # without quotes and escapes
-    block: tuple["Directive", ...] | None = None  # None if it ends with a semicolon
+    block: tuple[Directive, ...] | None = None  # None if it ends with a semicolon
     file: str = ""  # a key of `Configuration.files`
     spans: tuple[tuple[int, int], ...] = ()  # start and end of its name, and of each argument with its quotes
     end: int = 0  # behind its semicolon or closing brace
 
-    def children(self, name: str) -> list["Directive"]:
+    def children(self, name: str) -> list[Directive]:
         """The directives of this name directly in its block."""
         return [directive for directive in self.block or () if directive.name == name]
 

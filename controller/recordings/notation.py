@@ -95,7 +95,7 @@ def parsed(options: Iterable[str]) -> Hints:
             raise ValueError(f"--as {text[:60]}: expected {key}={' or '.join(choices)}")
         try:
             hints[key]["check"](value)
-        except (LookupError, ValueError, OSError):  # ZoneInfoNotFoundError is a LookupError
+        except LookupError, ValueError, OSError:  # ZoneInfoNotFoundError is a LookupError
             raise ValueError(f"--as {text[:60]}: no such {hints[key]['expected']}") from None
         values[key] = value
     return Hints(**values)
@@ -197,7 +197,7 @@ class Numbers:
                 if first not in self._plain and (usual := values[values > 0.0]).size:
                     self._plain[first] = float(usual[0])
                 return values
-        return np.fromiter(map(self._known, cells, chain([first], names)), np.float64, len(cells))
+        return np.fromiter(map(self._known, cells, chain([first], names), strict=False), np.float64, len(cells))
 
     def finish(self) -> None:
         """Raise BadDataError if the decimal mark is ambiguous, and ReadAgainError if it is another one."""
@@ -504,7 +504,7 @@ def is_serial(cells: Sequence[str]) -> bool:
     numbers = np.unique([number for number in Times().column(cells) if math.isfinite(number)])
     if not numbers.size or not SERIAL_DAYS[0] <= numbers[0] <= numbers[-1] < SERIAL_DAYS[1]:
         return False
-    return bool(np.any(numbers % 1.0)) and (numbers.size == 1 or np.median(np.diff(numbers)) < 0.5)  # noqa: PLR2004 - half a day
+    return bool(np.any(numbers % 1.0) and (numbers.size == 1 or np.median(np.diff(numbers)) < 0.5))  # noqa: PLR2004 - half a day
 
 
 @cache

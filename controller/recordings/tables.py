@@ -270,7 +270,7 @@ class _Table:
 
     def _with_units(self, index: int, columns: Columns) -> Sequence[str]:
         unit = self._layout.unit
-        return columns[index] if unit is None else list(map("{} {}".format, columns[index], columns[unit]))
+        return columns[index] if unit is None else list(map("{} {}".format, columns[index], columns[unit], strict=True))
 
     def _filled(self, index: int, cells: Sequence[str]) -> Sequence[str]:
         """Cells of which most are empty, as a spreadsheet has those below a merged one, with the text above them."""

@@ -72,7 +72,7 @@ def utc_offset_s(unix_s: float) -> float:
     """The seconds by which this machine's time zone is ahead of UTC at a Unix time; 0 for an impossible time."""
     try:
         return time.localtime(unix_s).tm_gmtoff
-    except (OverflowError, OSError, ValueError):
+    except OverflowError, OSError, ValueError:
         return 0.0
 
 

@@ -10,7 +10,6 @@ import threading
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from pathlib import Path
-from typing import Generic, TypeVar
 
 from metrics.errors import ConfigInvalidError
 
@@ -65,12 +64,10 @@ def json_bytes(document: Mapping[str, object]) -> bytes:
     return (json.dumps(document, indent=2, ensure_ascii=False, allow_nan=False) + "\n").encode()
 
 
-_T = TypeVar("_T")
-
 _log = logging.getLogger(f"iace.{__name__}")
 
 
-class RenewedFile(Generic[_T]):
+class RenewedFile[T]:
     """The content of one or more files, read again when they change; any thread may call this.
 
     An invalid change is logged once, and the previous content remains in use: a certificate may be renewed before its
@@ -84,13 +81,13 @@ class RenewedFile(Generic[_T]):
         ConfigInvalidError: the files cannot be used at the start.
     """
 
-    def __init__(self, read: Callable[[], _T], *paths: Path) -> None:
+    def __init__(self, read: Callable[[], T], *paths: Path) -> None:
         self._read = read
         self._paths = paths
         self._versions = self._current_versions()
         self._content = read()
 
-    def __call__(self) -> _T:
+    def __call__(self) -> T:
         """The current content."""
         versions = self._current_versions()
         if versions != self._versions:

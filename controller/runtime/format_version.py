@@ -28,7 +28,7 @@ def read_document(path: Path, supported: int) -> dict[str, Any]:
     """
     try:
         document = load_json(read_file(path))
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return {}
     check_version(path, document, supported)
     return {key: value for key, value in document.items() if key != VERSION_KEY} if isinstance(document, dict) else {}

@@ -17,12 +17,10 @@ import socket
 import ssl
 import threading
 import time
-import traceback
 from collections.abc import Callable, Iterator, Mapping
 from concurrent.futures import Future
 from contextlib import AbstractContextManager, closing, contextmanager, suppress
 from dataclasses import dataclass
-from typing import TypeVar
 
 from controller.runtime.clock import left_s
 from controller.runtime.endpoint import Endpoint, Headers, Token, checked_token, proxy_for
@@ -34,7 +32,6 @@ ANSWER_MAX_BYTES = 64 * 1024 * 1024
 _LINE_MAX_BYTES = 1024 * 1024
 _CLOSED_BY_SERVER = (http.client.RemoteDisconnected, ConnectionResetError, BrokenPipeError)
 
-_T = TypeVar("_T")
 _Request = tuple[str, str, bytes | None, Mapping[str, str]]  # method, path, body, headers
 
 
@@ -90,7 +87,7 @@ class Stream:
             return self._response.read1(_LINE_MAX_BYTES)
         except TimeoutError:
             return b""
-        except (OSError, http.client.HTTPException, ValueError):
+        except OSError, http.client.HTTPException, ValueError:
             with self._explained():
                 raise
 
@@ -237,7 +234,6 @@ class Transport:
         try:
             yield
         except (OSError, http.client.HTTPException, ValueError) as error:
-            traceback.clear_frames(error.__traceback__)  # in one, Python 3.11.2 leaves a proxy's refusal open
             texts_ = next(texts for kind, *texts in _CAUSES if isinstance(error, kind))
             cause, mend = (text.format(error=error, **self._called) for text in texts_)
             expected = (
@@ -279,18 +275,18 @@ class Transport:
         return Answer(response.status, {name.lower(): value for name, value in response.getheaders()}, body)
 
 
-def _ask(
+def _ask[T](
     connection: http.client.HTTPConnection,
     request: _Request,
-    read: Callable[[http.client.HTTPResponse], _T],
+    read: Callable[[http.client.HTTPResponse], T],
     end_time: float,
     silence_s: float | None = None,
-) -> _T:
+) -> T:
     """Send a request and return what `read` makes of the answer; `TimeoutError` at the end time.
 
     Each later read of the answer may take `silence_s`, by default the time that is left now.
     """
-    outcome: Future[_T] = Future()
+    outcome: Future[T] = Future()
 
     def run() -> None:
         try:

@@ -1,7 +1,7 @@
 """Runs waitress with a stricter request parser and with errors in JSON.
 
-waitress accepts a request with both Content-Length and Transfer-Encoding, and one without Host. Both are refused here,
-while the raw headers are still available: before a WSGI application runs, waitress removes Transfer-Encoding. Requests
+waitress accepts a request with both Content-Length and Transfer-Encoding, and one of HTTP/1.0 without Host. Both are
+refused here, while the raw headers are still available: waitress removes both headers of the first kind. Requests
 that waitress itself refuses (a body or header that is too large, an invalid request line) are answered in JSON too.
 """
 
@@ -60,7 +60,7 @@ class _StrictParser(HTTPRequestParser):  # type: ignore[misc] # waitress ships n
     def parse_header(self, header_plus: bytes) -> None:
         """Parse and check the head of a request; see waitress, which also calls it outside of any handler."""
         super().parse_header(header_plus)
-        if self.chunked and "CONTENT_LENGTH" in self.headers:
+        if self.chunked and b"\r\ncontent-length:" in header_plus.lower():  # waitress has dropped that header
             self.refusal = "both Content-Length and Transfer-Encoding are given"
         elif "HOST" not in self.headers:
             self.refusal = "the Host header is missing"

@@ -54,7 +54,7 @@ def is_replaceable(path: Path) -> bool:
     try:
         content = path.read_bytes()
         return not content or _is_own_content(content) or _is_own_summary(path, content)
-    except (OSError, zlib.error):
+    except OSError, zlib.error:
         return False
 
 
@@ -63,7 +63,7 @@ def _is_own_content(content: bytes) -> bool:
         content = zlib.decompressobj(wbits=31).decompress(content, _BYTES_MAX)
     try:
         document = json.loads(content)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return any(re.search(pattern, content, re.DOTALL) for pattern in _PATTERNS)
     if not isinstance(document, dict):
         return False

@@ -12,7 +12,7 @@ class Section(BaseModel):
     model_config = ConfigDict(frozen=True, extra="forbid", strict=True, allow_inf_nan=False)
 
     @classmethod
-    def complete_model(cls) -> type["Section"]:
+    def complete_model(cls) -> type[Section]:
         """The model with all settings of this section; a subclass if they are loaded on demand."""
         return cls
 

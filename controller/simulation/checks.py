@@ -9,7 +9,7 @@ import math
 from collections import Counter, deque
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any, TypeAlias
+from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
@@ -36,7 +36,7 @@ if TYPE_CHECKING:
     from controller.simulation.full_world import FullWorld
     from controller.simulation.world import LightWorld
 
-    Core: TypeAlias = LightWorld | FullWorld  # a plant without a network, which advances in time and executes requests
+    type Core = LightWorld | FullWorld  # a plant without a network, which advances in time and executes requests
 
 LAG_MAX_S = 10.0
 SLACK_S = 1e-6
@@ -250,7 +250,7 @@ class ParameterChecks:
         policy: the healing policy.
     """
 
-    def __init__(self, core: "Core", policy: HealingPolicy) -> None:
+    def __init__(self, core: Core, policy: HealingPolicy) -> None:
         self._core, self._policy = core, policy
         self._good: Values | None = core.parameters.as_dict()  # None: unknown until the next trial
         self._restarts = core.restarts
@@ -369,7 +369,7 @@ class PlantChecks:
         parameters: the checks of parameters.
     """
 
-    def __init__(self, facts: ObservedFacts, core: "Core", key_prefix: str) -> None:
+    def __init__(self, facts: ObservedFacts, core: Core, key_prefix: str) -> None:
         self._facts, self._core, self._prefix = facts, core, key_prefix
         self.parameters = ParameterChecks(core, HealingPolicy())
         self._done: Counter[tuple[int, str]] = Counter()
@@ -517,9 +517,7 @@ class Oracle:
         journal, plant: the checks of durable events, and of requests to the plant; called by disk, network and plant.
     """
 
-    def __init__(
-        self, clock: SimClock, core: "Core", policy: IsolationPolicy, *, key_prefix: str, tick_s: float
-    ) -> None:
+    def __init__(self, clock: SimClock, core: Core, policy: IsolationPolicy, *, key_prefix: str, tick_s: float) -> None:
         self.facts = ObservedFacts(clock, policy)
         self._clock, self._core, self._tick_s = clock, core, tick_s
         self.plant = PlantChecks(self.facts, core, key_prefix)

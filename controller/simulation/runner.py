@@ -235,7 +235,7 @@ class _Simulation:
         self.oracle.journal.synced(rows)
 
 
-def _plant(schedule: Schedule, faults: ActiveFaults) -> tuple["Core", Callable[[], Assessor]]:
+def _plant(schedule: Schedule, faults: ActiveFaults) -> tuple[Core, Callable[[], Assessor]]:
     if schedule.world == FULL:
         # The QECS cluster is imported only if needed.
         from controller.simulation.full_world import FullWorld  # noqa: PLC0415 - as the comment says

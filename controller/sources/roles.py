@@ -39,7 +39,7 @@ class Levels:
     least: Floats | None = None  # float64[N], the lowest values of the whole time; None if only a part of it is known
     first: Floats | None = None  # float64[N], the values at the beginning of that time
 
-    def of(self, servers: Sequence[int] | NDArray[np.intp]) -> "Levels":
+    def of(self, servers: Sequence[int] | NDArray[np.intp]) -> Levels:
         """Those of the servers at these indices."""
         least, first = (None if values is None else values[servers] for values in (self.least, self.first))
         return replace(self, usual=self.usual[servers], least=least, first=first)
@@ -68,7 +68,7 @@ def find_roles(names: Sequence[str], signals: Sequence[Levels]) -> list[str] | N
     is_second_kind = _on_own_level(signals) if is_second_kind is None else is_second_kind
     if is_second_kind is None:
         return None
-    is_known = np.isfinite([signal.usual for signal in signals]).any(axis=0)
+    is_known = np.isfinite(np.array([signal.usual for signal in signals])).any(axis=0)
     if set(patterns[is_second_kind]).isdisjoint(patterns[~is_second_kind & is_known]):
         kinds = [set(patterns[members]) for members in (is_second_kind, ~is_second_kind & is_known)]
         if all(len(kind) == 1 for kind in kinds):

@@ -6,7 +6,7 @@ each other. Every command that reads the configuration imports this module, so i
 
 import re
 from collections.abc import Iterator, Mapping, Sequence
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from pydantic import Field, create_model
 
@@ -21,7 +21,6 @@ from metrics.kpi import ERROR_RATIO
 if TYPE_CHECKING:
     from metrics.observation import ServiceNaming
 
-_Kind = TypeVar("_Kind", bound=Source)
 _LABEL = re.compile(r"[a-zA-Z_][a-zA-Z0-9_.]*")
 # Labels that usually name a service, so that `fleet.group` with one of them separates services.
 _SERVICE_LABELS = frozenset(
@@ -106,7 +105,7 @@ class FleetSettings(Section):
         """The kinds of server that `plant.url` may name; a valid configuration has exactly one."""
         return _preferred([source for source in self._tables_of(METRICS_KINDS) if source.is_used()])
 
-    def _tables_of(self, kinds: Mapping[str, type[_Kind]]) -> list[_Kind]:
+    def _tables_of[Kind: Source](self, kinds: Mapping[str, type[Kind]]) -> list[Kind]:
         """The settings of each of these kinds of source."""
         return [getattr(self, name) if kind.model_fields else kind.model_construct() for name, kind in kinds.items()]
 
@@ -133,7 +132,7 @@ class FleetSettings(Section):
         return balancer_kpis | {signal.kind.kpi for signal in self.signals.values() if signal.kind and signal.kind.kpi}
 
     @property
-    def naming(self) -> "ServiceNaming":
+    def naming(self) -> ServiceNaming:
         """Has the name of the balancer's service, if it governs a single one."""
         from metrics.observation import ServiceNaming  # noqa: PLC0415 - it needs numpy
 
@@ -196,7 +195,7 @@ def balancer_problems(actuator: ActuatorTable) -> Iterator[tuple[str, str]]:
         yield f"fleet.actuator.{name}", problem
 
 
-def _preferred(used: list[_Kind]) -> list[_Kind]:
+def _preferred[Kind: Source](used: list[Kind]) -> list[Kind]:
     """The sources without the fallback, if there is another one."""
     return [source for source in used if not source.is_fallback] or used
 

@@ -18,7 +18,7 @@ jobs:
           token: ${{ secrets.GOVERNOR_TOKEN || github.token }} # the job's own token reads no other private repository
           persist-credentials: false
           path: iace
-      - {uses: actions/setup-python@v7, with: {python-version: "3.12"}}
+      - {uses: actions/setup-python@v7, with: {python-version: "3.14"}}
       - {name: Install, run: pip install -c iace/constraints.txt ./iace}
       - {name: "Is the configuration valid?", run: iace config check --config iace.toml}
       - name: Does it isolate a node that lies?
@@ -36,7 +36,7 @@ jobs:
           token: ${{ secrets.GOVERNOR_TOKEN || github.token }} # the job's own token reads no other private repository
           persist-credentials: false
           path: iace
-      - {uses: actions/setup-python@v7, with: {python-version: "3.12"}}
+      - {uses: actions/setup-python@v7, with: {python-version: "3.14"}}
       - {name: Install, run: pip install -c iace/constraints.txt ./iace}
       - name: Govern
         run: | # with exec, since a cancelled job signals only the first process of a step

@@ -1,7 +1,7 @@
 # A job for GitLab CI that deploys a new version to a few servers, judges it, and goes on or back.
 # Copy it to .gitlab-ci.yml. docs/ci.md says which variables and which deploy.sh it needs.
 deploy:
-  image: python:3.12-bookworm
+  image: python:3.14-bookworm
   timeout: 60m
   resource_group: deploy # two new versions at the same time cannot be told apart
   environment: production # so that GitLab refuses to deploy an older commit after a newer one; see docs/ci.md

@@ -4,7 +4,7 @@
 # Two runs on one machine at the same time each need their own --report and --data-dir.
 stages: [check, govern]
 default:
-  image: python:3.12-bookworm
+  image: python:3.14-bookworm
   before_script:
     - git clone --quiet --depth 1 --branch "$GOVERNOR_REF" "$GOVERNOR_REPOSITORY" iace
     - pip install -c iace/constraints.txt ./iace

@@ -60,7 +60,7 @@ def _not_ready(api: str) -> str:
 def _message(error: urllib.error.HTTPError) -> str:
     try:
         return str(json.load(error)["message"])
-    except (OSError, ValueError, KeyError):
+    except OSError, ValueError, KeyError:
         return str(error)
 
 

@@ -1,7 +1,6 @@
 """Builds the Debian package: `make deb` writes dist/iace_VERSION_ARCHITECTURE.deb.
 
-The package contains a Python environment in /opt/iace. Its compiled packages need one version of Python, so build the
-package on the Debian release that it is for.
+Debian's Python is too old for IACE, so the package has its own in /opt/iace, which micromamba gets from conda-forge.
 """
 
 from __future__ import annotations
@@ -16,7 +15,6 @@ from pathlib import Path
 
 HERE = Path(__file__).resolve().parent
 ROOT = HERE.parents[1]
-PYTHON = "/usr/bin/python3"  # Debian's own, which the package depends on
 PREFIX = Path("opt/iace")
 SCRIPTS = ("postinst", "prerm", "postrm")
 _CONTROL = """\
@@ -27,7 +25,7 @@ Maintainer: IACE maintainers <maintainers@iace.dev>
 Section: net
 Priority: optional
 Installed-Size: {size_kib}
-Depends: python3 (>= {python}), python3 (<< {next_python}), passwd, util-linux
+Depends: ca-certificates, passwd, util-linux
 Recommends: haproxy
 Description: finds servers that fail while their health checks are green
  IACE watches the servers behind a HAProxy, drains those that are slow or failing
@@ -41,7 +39,7 @@ def build(directory: Path, version: str) -> Path:
     """Build the package in `directory`, and return its path."""
     with tempfile.TemporaryDirectory(prefix="iace-deb-") as temporary:
         tree = Path(temporary) / "tree"
-        python = _install(tree / PREFIX, Path(temporary))
+        _install(tree / PREFIX, Path(temporary))
         _copy(ROOT / "deploy" / "iace.service", tree / "lib/systemd/system/iace.service")
         for unit in ("iace-release.service", "iace-release.timer"):
             _copy(ROOT / "deploy" / unit, tree / "lib/systemd/system" / unit)
@@ -49,14 +47,11 @@ def build(directory: Path, version: str) -> Path:
         _copy(HERE / "iace.toml", tree / "etc/iace/iace.toml")
         _copy(ROOT / "LICENSE", tree / "usr/share/doc/iace/copyright")
         architecture = _output("dpkg", "--print-architecture")
-        major, minor = python.split(".")
         size_kib = sum(path.lstat().st_size for path in tree.rglob("*")) // 1024
         control = _CONTROL.format(
             version=version,
             architecture=architecture,
             size_kib=size_kib,
-            python=python,
-            next_python=f"{major}.{int(minor) + 1}",
         )
         (tree / "DEBIAN").mkdir()
         (tree / "DEBIAN" / "control").write_text(control, encoding="utf-8")
@@ -70,9 +65,8 @@ def build(directory: Path, version: str) -> Path:
         return package
 
 
-def _install(environment: Path, temporary: Path) -> str:
-    """Make the environment, and return its version of Python, such as "3.11"."""
-    _run(PYTHON, "-m", "venv", "--without-pip", environment)
+def _install(environment: Path, temporary: Path) -> None:
+    _install_python(environment)
     _run(sys.executable, "-m", "build", "--wheel", "--no-isolation", "--outdir", temporary, ROOT)
     wheel = next(temporary.glob("iace-*.whl"))
     pip = (sys.executable, "-m", "pip", "--python", environment / "bin/python", "--disable-pip-version-check")
@@ -81,9 +75,22 @@ def _install(environment: Path, temporary: Path) -> str:
     for script in (environment / "bin").iterdir():
         if not script.is_symlink() and (text := script.read_bytes()).startswith(b"#!"):
             script.write_bytes(text.replace(str(environment).encode(), f"/{PREFIX}".encode()))
-    compile_all = ("-m", "compileall", "-q", "--invalidation-mode", "unchecked-hash")
+    compile_all = ("-m", "compileall", "-q", "-f", "--invalidation-mode", "unchecked-hash")
     _run(environment / "bin/python", *compile_all, "-s", environment, "-p", f"/{PREFIX}", environment / "lib")
-    return _output(PYTHON, "-c", "import sys; print('%d.%d' % sys.version_info[:2])")
+
+
+def _install_python(environment: Path) -> None:
+    if shutil.which("micromamba") is None:
+        sys.exit("make deb needs micromamba, which installs the package's Python: https://mamba.readthedocs.io")
+    version = (ROOT / ".python-version").read_text(encoding="utf-8").strip()
+    create = ("micromamba", "create", "--yes", "--quiet", "--override-channels", "--channel=conda-forge")
+    _run(*create, "--always-copy", "--prefix", environment, "--relocate-prefix", f"/{PREFIX}", f"python={version}")
+    for unused in ("conda-meta", "include", "man", "share/doc", "share/man"):
+        shutil.rmtree(environment / unused, ignore_errors=True)
+    # The machine decides which authorities to trust, such as a company's own.
+    authorities = environment / "ssl" / "cert.pem"
+    authorities.unlink()
+    authorities.symlink_to("/etc/ssl/certs/ca-certificates.crt")
 
 
 def _copy(source: Path, target: Path, mode: int = 0o644) -> None:

@@ -30,12 +30,12 @@ import sys
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from enum import IntEnum
-from typing import Any, Protocol, TypeAlias
+from typing import Any, Protocol
 
 import numpy as np
 from numpy.typing import ArrayLike, NDArray
 
-Arrays: TypeAlias = dict[str, NDArray[Any]]
+type Arrays = dict[str, NDArray[Any]]
 
 STATE_VERSION = 1  # of the arrays that `Persistent.state` returns, for all classes; 0 is a state without a number
 VERSION_KEY = "schema_version"

@@ -12,6 +12,8 @@ they are then near a limit or outside it. Bad nodes, suspect sensors and persist
 Left out: the confirmation of bad nodes, which is up to the governor, and the response to anomalies.
 """
 
+from __future__ import annotations
+
 import math
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -348,7 +350,7 @@ class Recomputation:
         self._ticks = 0
         self._differing_ticks = {"coherence": 0, "action_cost": 0}
 
-    def update(self, observation: Observation, reading: "FieldReading", gap_ticks: int) -> Iterator[Anomaly]:
+    def update(self, observation: Observation, reading: FieldReading, gap_ticks: int) -> Iterator[Anomaly]:
         """Report the figures that have now differed for 15 observations in a row, each difference once."""
         signals, parameters = observation.signals, observation.parameters
         if signals is None:

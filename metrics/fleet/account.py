@@ -82,7 +82,7 @@ class Accounts:
         first_requests: the requests at each server that has gone out of service too recently for any window.
     """
 
-    def __init__(self, fleet: Fleet, topology: Topology, at_s: float = 0.0, previous: "Accounts | None" = None) -> None:
+    def __init__(self, fleet: Fleet, topology: Topology, at_s: float = 0.0, previous: Accounts | None = None) -> None:
         self._at_s = at_s
         self._fleet = fleet
         self._topology = topology
@@ -428,7 +428,7 @@ class Accounts:
         has_failures = self._services.bad[self.middle] > LATE_SHARE_MAX * requests
         ended_badly = requests - self._services.good[self.middle]
         share = ended_badly / np.maximum(requests + users.hidden, 1.0)
-        return np.where(has_failures & (users.hidden > HIDDEN_SHARE_MAX * requests), share, np.nan)
+        return np.asarray(np.where(has_failures & (users.hidden > HIDDEN_SHARE_MAX * requests), share, np.nan))
 
     def _late_requests(self, users: ServiceRequests, patience_s: float) -> Floats:
         """float64[S], the overdue requests and late answers. Those at a drained server count while users wait."""

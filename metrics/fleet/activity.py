@@ -615,7 +615,7 @@ class ActivityEvidence:
         answered, took_ms = (np.array([row, sum_of_others(row * is_peer, self._judge.group)]) for row in totals)
         is_known = (answered >= REQUESTS_MIN) & (took_ms > 0.0)
         is_known &= (took_ms >= ROUNDINGS_MIN * error_ms) | (error_ms <= ROUNDING_MAX_MS * answered)
-        return np.where(is_known, took_ms / np.maximum(answered, 1.0), np.nan)
+        return np.asarray(np.where(is_known, took_ms / np.maximum(answered, 1.0), np.nan))
 
     def _with_descriptions(self, counts: RequestCounts) -> RequestCounts:
         """Add a description of each slow server to the signal "slow". Other signals are returned unchanged."""

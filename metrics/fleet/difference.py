@@ -20,6 +20,6 @@ class Difference(NamedTuple):
     excused: Excused | None
 
     @classmethod
-    def of(cls, node: NodeId, signal: str, excuse: Excuse | None) -> "Difference":
+    def of(cls, node: NodeId, signal: str, excuse: Excuse | None) -> Difference:
         """Return a difference with the usual sentence for its excuse."""
         return cls(node, signal, None if excuse is None else EXCUSED[excuse])

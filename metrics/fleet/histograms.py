@@ -21,7 +21,7 @@ class Histograms(NamedTuple):
     requests: Floats
 
     @classmethod
-    def of(cls, upto: Floats, bounds: Floats, group: Indices) -> "Histograms":
+    def of(cls, upto: Floats, bounds: Floats, group: Indices) -> Histograms:
         """Convert cumulative buckets.
 
         Args:
@@ -104,4 +104,4 @@ def _with_buckets_of_peers(upto: Floats, group: Indices) -> Floats:
     low, usual_low = np.nan_to_num(np.fmax.accumulate(known_buckets, axis=-1))
     high, usual_high = np.fmin.accumulate(known_buckets[..., ::-1], axis=-1)[..., ::-1]
     filled = low + (high - low) * (usual - usual_low) / np.maximum(usual_high - usual_low, 1e-9)
-    return np.where(is_known, filled, np.nan)
+    return np.asarray(np.where(is_known, filled, np.nan))

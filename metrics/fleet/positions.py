@@ -1,14 +1,11 @@
 """Keeps what is known of each server with that server, while others come, go or change their positions."""
 
 from collections.abc import Hashable, Sequence
-from typing import TypeVar
 
 import numpy as np
 from numpy.typing import NDArray
 
 from metrics.observation import Indices
-
-_Number = TypeVar("_Number", bound=np.generic)
 
 
 def previous_positions(before: Sequence[Hashable], now: Sequence[Hashable]) -> Indices:
@@ -17,6 +14,6 @@ def previous_positions(before: Sequence[Hashable], now: Sequence[Hashable]) -> I
     return np.array([previous.get(name, -1) for name in now], np.intp)
 
 
-def rearranged(values: NDArray[_Number], positions: Indices, new: float = 0.0) -> NDArray[_Number]:
+def rearranged[Number: np.generic](values: NDArray[Number], positions: Indices, new: float = 0.0) -> NDArray[Number]:
     """The values of servers, on the last axis, by their previous positions; a new server gets the value `new`."""
     return np.concatenate([values, np.full((*values.shape[:-1], 1), new, values.dtype)], axis=-1).take(positions, -1)

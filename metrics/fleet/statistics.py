@@ -45,7 +45,7 @@ def group_median(values: Floats, group: NDArray[np.integer]) -> Floats:
     value_count = np.bincount(group[~np.isnan(values)], minlength=len(sizes))
     ordered = values[np.lexsort((values, group))]  # unknown ones come last in each group
     low, high = ordered.take(np.cumsum(sizes) - sizes + np.array([value_count - 1, value_count]) // 2, mode="clip")
-    return np.where(value_count > 0, (low + high) / 2.0, np.nan)
+    return np.asarray(np.where(value_count > 0, (low + high) / 2.0, np.nan))
 
 
 def without_lone_servers(group: Indices, wider_group: NDArray[np.integer]) -> Indices:

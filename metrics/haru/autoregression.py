@@ -200,7 +200,7 @@ class HarmonicAutoregression(Persistent):
         furthest *= 1.0 + 1e-9  # for rounding errors
         return value[:, -1] - furthest, value[:, -1] + furthest
 
-    def copy(self) -> "HarmonicAutoregression":
+    def copy(self) -> HarmonicAutoregression:
         """A forecaster in the present state, which later updates of this one do not change."""
         twin = copy.copy(self)
         vars(twin).update({name: array.copy() for name, array in self._arrays().items()})

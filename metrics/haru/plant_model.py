@@ -237,7 +237,7 @@ def _commit_probability(offset: Floats, variance: Floats, steady: Floats) -> Flo
     # Only the upper octiles were computed. The lower ones mirror them around the system's lag.
     from_beacon = np.concatenate([lag - node_offset[::-1], lag + node_offset])
     spread = np.concatenate([spread[::-1], spread])
-    return np.moveaxis(SUCCESS_MAX * np.exp(-0.75 * from_beacon**2 / spread) / np.sqrt(spread), 0, -1)
+    return np.asarray(np.moveaxis(SUCCESS_MAX * np.exp(-0.75 * from_beacon**2 / spread) / np.sqrt(spread), 0, -1))
 
 
 def _action_cost(environment: Environment, gains: Gains, success: Floats) -> Floats:

@@ -9,7 +9,7 @@ import math
 import threading
 from collections.abc import Callable
 from functools import partial
-from typing import NamedTuple, Protocol, TypeVar
+from typing import NamedTuple, Protocol
 
 from metrics.errors import NotPermittedError, StoreFailedError
 from metrics.store.activity_store import ActivityStore
@@ -20,7 +20,6 @@ from metrics.time_text import DAY_S, HOUR_S
 PIECES_MAX = 32  # in one call, so that a long backlog delays neither new telemetry nor a shutdown
 SLACK_BYTES = 16 * BYTES_A_MIB  # of free pages that a file keeps while there is room, since new rows soon fill them
 
-_Result = TypeVar("_Result")
 
 _log = logging.getLogger(f"iace.{__name__}")
 
@@ -157,7 +156,7 @@ class HistoryBudget:
     def _usages(self) -> dict[_File, FileUsage]:
         return {file: self._attempt(file.usage) or FileUsage() for file in self._files}
 
-    def _attempt(self, action: Callable[[], _Result]) -> _Result | None:
+    def _attempt[Result](self, action: Callable[[], Result]) -> Result | None:
         try:
             return action()
         except (StoreFailedError, NotPermittedError) as error:

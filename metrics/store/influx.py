@@ -220,7 +220,7 @@ class InfluxClient:
                 parts = result.get("series", [])
                 partial = any(part.get("partial") for part in [result, *parts])
                 series += parts
-        except (ValueError, LookupError, TypeError, AttributeError, RecursionError):
+        except ValueError, LookupError, TypeError, AttributeError, RecursionError:
             raise self._unreadable(status) from None
         if status >= _BAD_REQUEST:
             raise StoreFailedError(f"{self.target.name} cannot be read: status {status}{_advice(status)}")
@@ -367,7 +367,7 @@ def _said(body: str) -> str:
 def _object(body: str) -> dict[str, Any]:
     try:
         answer = json.loads(body)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return {}
     return answer if isinstance(answer, dict) else {}
 

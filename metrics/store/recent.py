@@ -103,11 +103,11 @@ def _samples_in(connection: sqlite3.Connection, series_id: int, condition: str, 
         position = ids.count(",", 0, ids.index(f",{series_id},"))
         start = sum(counts[:position])
         end = start + counts[position]
-        matches += map(Sample, times[start:end], values[start:end])
+        matches += map(Sample, times[start:end], values[start:end], strict=True)
     return matches
 
 
-def _unpacked(packed: bytes, series_count: int) -> tuple["array[int]", "array[int]", "array[float]"]:
+def _unpacked(packed: bytes, series_count: int) -> tuple[array[int], array[int], array[float]]:
     """The number of samples of each series, and the times and values of all."""
     try:
         content = zlib.decompress(packed)

@@ -22,7 +22,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
 from zlib_ng import zlib_ng
 
@@ -71,7 +71,7 @@ class Refused(NamedTuple):
     reason: str
 
 
-Send: TypeAlias = Callable[[Sequence[bytes]], Sequence[Refused]]
+type Send = Callable[[Sequence[bytes]], Sequence[Refused]]
 """Sends lines, and returns those that were refused permanently.
 
 It raises `StoreFailedError` if the same lines should be sent again later, with `retry_after_s` if the server asked for

@@ -68,12 +68,12 @@ class Shape(NamedTuple):
         """The standard deviation of each part."""
         return np.asarray(USUAL_SIZES * np.exp2(self.exponents))
 
-    def implausibility(self, usual: "Shape") -> float:
+    def implausibility(self, usual: Shape) -> float:
         """The negative logarithm of its probability before any measurement."""
         of_sizes = 0.5 * (math.dist(self.exponents, usual.exponents) / SIZE_DOUBT) ** 2
         return of_sizes + 0.7 * self.delay + 0.5 * abs(LAGS.index(self.lag) - LAGS.index(usual.lag))
 
-    def neighbours(self) -> Iterator["Shape"]:
+    def neighbours(self) -> Iterator[Shape]:
         """This shape, and those that differ a little in one respect."""
         for part, exponent in enumerate(self.exponents):
             for changed in (exponent - 1, exponent + 1):
@@ -88,7 +88,7 @@ class Shape(NamedTuple):
 class KpiResponse:
     """The response of one KPI, by its samples; it has the shape of an `earlier` one until it is fitted."""
 
-    def __init__(self, samples: Samples, earlier: "KpiResponse | None" = None) -> None:
+    def __init__(self, samples: Samples, earlier: KpiResponse | None = None) -> None:
         self._samples = samples
         self._positions, position_of = np.unique(samples.positions, axis=0, return_inverse=True)
         self._in_force = np.eye(len(self._positions))[position_of.ravel()]
@@ -165,7 +165,7 @@ class KpiResponse:
         covariance = (sizes**2 @ timing.parts).reshape(timing.fixed.shape) + timing.fixed
         return self._samples.values - sizes[:2] @ timing.hunch, covariance
 
-    def _timing(self, shape: Shape) -> "_Timing":
+    def _timing(self, shape: Shape) -> _Timing:
         key = shape.lag, shape.delay
         if key not in self._timings:
             count = len(self._in_force)

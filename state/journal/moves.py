@@ -102,7 +102,7 @@ class ServerStages:
                 if not server_machine.allows(self._stage_of(server), trigger):
                     del self.stages[server]  # its return is among the missing events
             return self.apply(event)
-        except (BadDataError, KeyError):
+        except BadDataError, KeyError:
             return None
 
     def load(self, snapshot: Mapping[str, Any]) -> None:

@@ -9,7 +9,7 @@ import json
 from collections.abc import Mapping, Sequence
 from dataclasses import asdict, dataclass, field, fields
 from enum import StrEnum
-from typing import Any, NewType, Self, TypeVar
+from typing import Any, NewType, Self
 
 from state.action import ExemptionKind, Reply
 from state.journal.baseline_records import Baseline
@@ -25,7 +25,6 @@ POLICY = Actor("policy")  # on evidence
 EXPIRY = Actor("expiry")  # a time limit has passed
 TRIAL = Actor("trial")  # a trial has changed its proposal's status
 OTHERS = Actor("others")  # a person or a program at the governed system
-Record = TypeVar("Record")
 
 
 def operator(name: str) -> Actor:
@@ -906,7 +905,7 @@ class DurableState:
         return {name for name, record in self.nodes.items() if record.is_reduced and self.is_out(name)}
 
 
-def from_event(kind: type[Record], event: Event, /, **values: Any) -> Record:  # noqa: ANN401 - of any field
+def from_event[Record](kind: type[Record], event: Event, /, **values: Any) -> Record:  # noqa: ANN401 - of any field
     """A record with the event's data, as far as it has such fields, and these values."""
     names = kind.__dataclass_fields__  # type: ignore[attr-defined]  # all records are dataclasses
     return kind(**{name: value for name, value in event.data.items() if name in names} | values)

@@ -53,7 +53,7 @@ class Symptom(StrEnum):
     OTHER = "other"
 
     @classmethod
-    def of_signal(cls, signal: str) -> "Symptom":
+    def of_signal(cls, signal: str) -> Symptom:
         """The symptom that a signal of IACE shows; users' own signals may mean anything."""
         name = signal.removesuffix(AT_BALANCER)
         return {ERRORS: cls.FAILING, UNANSWERED: cls.FAILING, SLOW: cls.SLOW}.get(name, cls.OTHER)

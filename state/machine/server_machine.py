@@ -188,7 +188,7 @@ def _no_such_row(stage: Stage, trigger: Trigger) -> BadDataError:
 
 
 @cache
-def _machine() -> "Machine":
+def _machine() -> Machine:
     """The one machine for all servers. None is registered with it, so healthy ones cost nothing."""
     from transitions import Machine  # noqa: PLC0415 - every command imports this module, and few move a server
 

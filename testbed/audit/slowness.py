@@ -43,7 +43,7 @@ class Usual(NamedTuple):
     means_s: tuple[float, float] = (0.0, np.inf)
 
     @classmethod
-    def of(cls, results: Results) -> "Usual":
+    def of(cls, results: Results) -> Usual:
         """The times of these requests."""
         median_s, longest_s = np.percentile(results.took_s, [50, 99]).tolist()
         mean_s = float(results.took_s.mean())

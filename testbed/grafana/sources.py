@@ -112,7 +112,7 @@ def _table(samples, value_name):
 def _influx_frame(series, target):
     columns = list(zip(*series["values"], strict=True))
     if is_table(target):
-        return list(map(_field, series["columns"], columns))
+        return list(map(_field, series["columns"], columns, strict=True))
     return _series(*columns, series.get("tags", {}), target)
 
 

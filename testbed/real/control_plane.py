@@ -185,7 +185,7 @@ class ControlPlane:
             with suppress(json.JSONDecodeError):  # the answer is "ok"
                 self.call("GET", "/readyz")
             return self.call("GET", "/api/v1/namespaces/default") is not None
-        except (OSError, ApiError, ssl.SSLError):
+        except OSError, ApiError, ssl.SSLError:
             return False
 
 

@@ -128,7 +128,7 @@ class Server:
                 head = f"HTTP/1.1 {status}\r\nContent-Type: text/plain; version=0.0.4\r\nX-Server: {self.name}\r\n"
                 writer.write(f"{head}Content-Length: {len(body)}\r\n\r\n".encode() + body)
                 await writer.drain()
-        except (OSError, EOFError, IndexError, asyncio.LimitOverrunError):
+        except OSError, EOFError, IndexError, asyncio.LimitOverrunError:
             pass  # the client has disconnected, or does not speak HTTP
         finally:
             self._connections.discard(writer)

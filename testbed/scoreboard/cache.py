@@ -8,7 +8,6 @@ import sys
 from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import Executor, as_completed
 from pathlib import Path
-from typing import TypeVar
 
 import numpy as np
 
@@ -16,27 +15,24 @@ from testbed.repository import ROOT
 
 DEFAULT_FOLDER = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache", "iace-scoreboard")
 
-_Input = TypeVar("_Input")
-_Result = TypeVar("_Result")
 
-
-def cached_map(
-    function: Callable[[_Input], _Result], inputs: Sequence[_Input], folder: Path, pool: Executor
-) -> list[_Result]:
+def cached_map[Input, Result](
+    function: Callable[[Input], Result], inputs: Sequence[Input], folder: Path, pool: Executor
+) -> list[Result]:
     """The function's result for each input. The pool computes those that the folder lacks, and each is kept at once."""
     return begin_cached_map(function, inputs, folder, pool)()
 
 
-def begin_cached_map(
-    function: Callable[[_Input], _Result], inputs: Sequence[_Input], folder: Path, pool: Executor
-) -> Callable[[], list[_Result]]:
+def begin_cached_map[Input, Result](
+    function: Callable[[Input], Result], inputs: Sequence[Input], folder: Path, pool: Executor
+) -> Callable[[], list[Result]]:
     """Give the pool the work of `cached_map`, and return a function that waits for the results."""
     folder.mkdir(parents=True, exist_ok=True)
     files = [folder / f"{digest([repr(argument).encode()])}.pickle" for argument in inputs]
     missing = [(argument, file) for argument, file in zip(inputs, files, strict=True) if not file.exists()]
     futures = [pool.submit(_compute, function, argument, file) for argument, file in missing]
 
-    def results() -> list[_Result]:
+    def results() -> list[Result]:
         for future in as_completed(futures):
             future.result()
             print(end=".", file=sys.stderr, flush=True)  # noqa: T201 - progress, for people and for the gate
@@ -59,7 +55,7 @@ def digest(parts: Iterable[bytes]) -> str:
     return hashlib.sha256(b"\0".join(parts)).hexdigest()[:16]
 
 
-def _compute(function: Callable[[_Input], object], argument: _Input, file: Path) -> None:
+def _compute[Input](function: Callable[[Input], object], argument: Input, file: Path) -> None:
     unfinished = file.with_suffix(f".{os.getpid()}")
     unfinished.write_bytes(pickle.dumps(function(argument)))
     unfinished.replace(file)

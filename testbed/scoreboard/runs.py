@@ -86,7 +86,7 @@ def govern(variant: Variant, batch: Sequence[Case]) -> list[Run]:
     ]
 
 
-def _govern_fleets(fleets: Mapping[str, Fleet], variant: Variant) -> "_Daemon":
+def _govern_fleets(fleets: Mapping[str, Fleet], variant: Variant) -> _Daemon:
     estate = QuickEstate(
         {name: QueueingServers(fleet.service) for name, fleet in fleets.items()}, has_cheap_weights=True
     )

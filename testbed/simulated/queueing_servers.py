@@ -32,7 +32,7 @@ QUIET_LOAD, RAMP_S = 0.3, 30.0  # part of its load with which a service may begi
 PROBATION_SHARE = 0.1
 WRONG_S = 0.002  # the work of a wrong answer
 BUCKETS_S = (0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0)
-# Every request needs these rows, and Python 3.11 is slow to find the members of an enum.
+# Every request needs these rows, and plain numbers are the quickest index.
 _STARTED, _ENDED, _ERRORS, _ANSWERED = map(int, (Count.STARTED, Count.ENDED, Count.ERRORS, Count.ANSWERED))
 _SERVICE_REQUESTS, _SERVICE_FAILED = map(int, (Count.SERVICE_REQUESTS, Count.SERVICE_FAILED))
 

@@ -148,15 +148,14 @@ def test_everything_that_is_asked_for_is_pinned():
     assert all(pins.values())
 
 
-def test_every_allowed_major_version_is_tested():
-    """It is the oldest, the pinned one, or one between them that `make versions` installs."""
+def test_the_oldest_allowed_versions_are_the_tested_ones():
+    """Each dependency, also of an extra, is allowed from its pinned version on. `make wheel` tries the newest."""
     project = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["project"]
     extras = project["optional-dependencies"]
-    pins = "\n".join((ROOT / name).read_text(encoding="utf-8") for name in ("constraints.txt", ".ci/between.txt"))
+    pins = (ROOT / "constraints.txt").read_text(encoding="utf-8").lower().splitlines()
     for requirement in (*project["dependencies"], *extras["agents"], *extras["postgresql"]):
-        oldest, end = map(int, re.fullmatch(r".+>=(\d+)[\d.]*,<(\d+)[\d.]*", requirement).groups())
-        pinned = re.findall(rf"(?im)^{_name(requirement)}==(\d+)", pins)
-        assert set(range(oldest, end)) <= {oldest, *map(int, pinned)}, requirement
+        oldest = re.fullmatch(r".+>=([\d.]+),<[\d.]+", requirement)[1]
+        assert f"{_name(requirement)}=={oldest}" in pins
 
 
 def _name(requirement):

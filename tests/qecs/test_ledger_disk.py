@@ -122,7 +122,7 @@ def test_damage_anywhere_is_refused_or_does_no_harm(tmp_path, monkeypatch):
         try:
             with closing(Ledger.recover(tmp_path)) as ledger:
                 assert contents(ledger) == written
-        except (LedgerCorruptError, LedgerWriteError):
+        except LedgerCorruptError, LedgerWriteError:
             refused += 1
     assert refused > len(content) / 7 / 4
 

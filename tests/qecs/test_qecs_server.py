@@ -444,7 +444,7 @@ HEAD = b"POST /ledger/commit HTTP/1.1\r\n"
     ("text", "status", "message"),
     [
         (HEAD + b"Host: a\r\nContent-Length: 2\r\nTransfer-Encoding: chunked\r\n\r\n0\r\n\r\n", 400, "both Content-"),
-        (HEAD + b"Content-Length: 2\r\n\r\n{}", 400, "Host header is missing"),
+        (HEAD + b"Content-Length: 2\r\n\r\n{}", 400, "does not contain a Host header"),
         (b"GET /ledger HTTP/1.0\r\n\r\n", 400, "Host header is missing"),
         (HEAD + b"Host: a\r\nContent-Length: -1\r\n\r\n", 400, "Content-Length is invalid"),
         (HEAD + b"Host: a\r\nTransfer-Encoding: gzip\r\n\r\n", 501, "Transfer-Encoding"),

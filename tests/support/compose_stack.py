@@ -1,16 +1,19 @@
 """Builds IACE's image with Podman, and starts services of docker-compose.yml with the settings that they have there.
 
-No registry of images is needed. The base image is made from Debian's packages, and Prometheus and Alertmanager are
-Debian's programs in that image. All containers share one network that has only loopback, so no port is published.
+No registry of images is needed. The base image has Debian's packages and conda-forge's Python. Prometheus and
+Alertmanager are Debian's programs in that image. All containers share one network that has only loopback, so no
+port is published.
 """
 
 import json
 import re
+import shutil
 import sys
 import tempfile
 import time
 import tomllib
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 
 import yaml
@@ -32,7 +35,6 @@ BASE_PACKAGES = (
     "libstdc++6",
     "netbase",
     "passwd",
-    "python3-venv",
     "tzdata",
 )
 DEBIAN_PROGRAMS = {"prometheus": ("prometheus", "promtool"), "alertmanager": ("prometheus-alertmanager", "amtool")}
@@ -43,7 +45,7 @@ FROM scratch
 COPY . /
 ENV PATH=/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin LANG=C.UTF-8 PIP_NO_INDEX=1 PIP_FIND_LINKS=/mnt
 RUN cp /usr/share/base-passwd/passwd.master /etc/passwd && cp /usr/share/base-passwd/group.master /etc/group \\
-    && python3 -m venv /usr/local && install --directory --owner=65534 /prometheus /alertmanager
+    && install --directory --owner=65534 /prometheus /alertmanager
 """
 # Podman's default limit of open files is higher than some machines allow.
 _RUN = ("run", "--pull=never", "--ulimit=nofile=4096", "--ulimit=nproc=4096")
@@ -93,7 +95,7 @@ class Stack:
         (base_name,) = set(re.findall(r"^FROM (\S+)", (ROOT / "Dockerfile").read_text(), re.MULTILINE))
         python, suite = re.fullmatch(r"python:(\d+\.\d+)\.\d+-slim-(\w+)", base_name).groups()
         (self._folder / "Containerfile").write_text(_BASE_FILE)
-        files = debian_files("base-image", (suite,), BASE_PACKAGES)
+        files = cached("base-with-python", repr((python, suite, BASE_PACKAGES)), partial(_write_base, python, suite))
         (self._folder / "ignored").write_text("usr/share/doc\nusr/share/locale\nusr/share/man\n")
         recipe = f"--file={self._folder / 'Containerfile'}", f"--ignorefile={self._folder / 'ignored'}"
         self.podman(*build, *recipe, "-t", BASE, "-t", base_name, files)
@@ -187,6 +189,14 @@ def _arguments(name):
 def _interpolated(text):
     """Return the text with the secrets, and with the defaults of other variables."""
     return re.sub(r"\$\{(\w+):[-?]([^}]*)\}", lambda match: SECRETS.get(match[1], match[2]), text)
+
+
+def _write_base(python, suite, folder):
+    """Write the files of the base image."""
+    shutil.copytree(debian_files("base-image", (suite,), BASE_PACKAGES), folder, symlinks=True, dirs_exist_ok=True)
+    create = ("micromamba", "create", "--yes", "--quiet", "--override-channels", "--channel=conda-forge")
+    places = (f"--prefix={folder}/usr/local", "--relocate-prefix=/usr/local")
+    run(*create, "--always-copy", *places, f"python={python}", "pip")
 
 
 def _wheels(python):

@@ -97,14 +97,14 @@ class Controller:
         try:
             with self.ask("/readyz"):
                 return True
-        except (OSError, HTTPException):
+        except OSError, HTTPException:
             return False
 
     def state(self):
         try:
             with self.ask("/api/control/state") as answer:
                 return json.load(answer)["data"]
-        except (OSError, ValueError, HTTPException):  # the last: it was killed while it answered
+        except OSError, ValueError, HTTPException:  # the last: it was killed while it answered
             return {}
 
     def ask(self, route):

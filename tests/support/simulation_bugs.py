@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from dataclasses import replace
 from functools import partial
-from typing import Any, TypeAlias
+from typing import Any
 
 import numpy as np
 import pytest
@@ -54,8 +54,8 @@ class _AcceptingAssessor(LightAssessor):
         return replace(assessment, findings=replace(assessment.findings, gravity=gravity, components=components))
 
 
-_Mask: TypeAlias = NDArray[np.bool_]
-_Mistake: TypeAlias = Callable[[_Mask, _Mask], Mapping[str, Any]]  # from the masks of active and of drained nodes
+type _Mask = NDArray[np.bool_]
+type _Mistake = Callable[[_Mask, _Mask], Mapping[str, Any]]  # from the masks of active and of drained nodes
 
 
 class _ConfusedAssessor(LightAssessor):

@@ -272,7 +272,7 @@ def _usual(amounts: Floats, counts: Floats, symptom: Sum) -> Floats:
     sums, sizes = (np.bincount(cells, weights.ravel(), size).reshape(PARTS, -1) for weights in (amounts, counts))
     ranked = np.sort(np.where(sizes > 0.0, sums / np.maximum(sizes, 1), np.inf), axis=0)
     usual = np.where(np.isfinite(ranked[2]), ranked[1], np.where(np.isfinite(ranked[0]), ranked[0], 0.0))
-    return np.minimum(usual, FAILED_USUAL_MAX) if symptom is Sum.FAILED else usual
+    return np.asarray(np.minimum(usual, FAILED_USUAL_MAX) if symptom is Sum.FAILED else usual)
 
 
 def _tolerated(counts: Floats, expected: Floats, symptom: Sum, more: float | None) -> Floats:

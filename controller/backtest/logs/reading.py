@@ -169,8 +169,9 @@ class _Reader:
         past.compared = compared + np.pad(past.compared, (0, len(try_counts) - len(past.compared)))
         if past.for_rules is not None:
             (cells,) = past.for_rules.cells(tries.at_s, [tries.server])
-            for measure, rows in enumerate((slice(None), answers_of(tries.status) == Answer.ERROR, was_slow)):
-                past.for_rules.add(0, measure, cells[rows])
+            failed = answers_of(tries.status) == Answer.ERROR
+            for measure, counted_cells in enumerate((cells, cells[failed], cells[was_slow])):
+                past.for_rules.add(0, measure, counted_cells)
 
 
 def _rows_during(fault: Fault, tries: Tries, service_of: Indices) -> Indices:

@@ -146,7 +146,7 @@ class LogSums:
                 self.timeline.add(table, Sum.RETRIED, cells[retried])
             elif retried.size:
                 for measure, amounts in {Sum.REQUESTS: np.ones_like(log_ms), Sum.LOG_MS: log_ms, **marks}.items():
-                    self.timeline.add(table, measure, cells[retried], -1.0 * amounts[retried])
+                    self.timeline.add(table, measure, cells[retried], -amounts[retried].astype(np.float64))
         symptoms = {name: rows[name] for name in (Sum.FAILED, Sum.REJECTED)}
         symptoms[Sum.LOG_MS] = _slowest(keys[By.ROUTE], log_ms, is_timed)
         # Masking a line takes long. The text of two batches is kept, so that theirs are only masked if they are shown.
@@ -188,7 +188,7 @@ class RouteKeys:
             for cell in new[np.argsort(-counts, kind="stable")].tolist():
                 flat[cell] = self._new_key(*divmod(cell, self._keys.shape[1])) + 1
             keys = flat.take(cells)
-        return keys - np.int32(1)
+        return np.asarray(keys - np.int32(1))
 
     def _new_key(self, first: int, second: int) -> int:
         if len(self._pairs) < self._limit:

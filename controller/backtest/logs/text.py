@@ -333,7 +333,7 @@ def _table(document: Results) -> Iterator[str]:
     rows, servers = server_rows(document, SERVERS_SHOWN), document["log"]["servers"]
     first, *widths = (max(map(len, column)) for column in zip(*rows, strict=True))
     for name, *cells in rows:
-        yield _Verbatim("  ".join([name.ljust(first), *map(str.rjust, cells, widths)]))
+        yield _Verbatim("  ".join([name.ljust(first), *map(str.rjust, cells, widths, strict=True)]))
     left_out = len(servers) - SERVERS_SHOWN
     more = f" {left_out:,} more servers: see --format json." if left_out > 0 else ""
     marked = " ! marks a fault." if any(server["has_fault"] for server in servers) else ""

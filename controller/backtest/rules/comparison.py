@@ -110,7 +110,7 @@ def _isolations(traffic: Traffic, decisions: Sequence[DecisionFields], end: Even
     ]
 
 
-def _advice(scorer: "_Scorer", product: str) -> Advice:
+def _advice(scorer: _Scorer, product: str) -> Advice:
     """The best of some other settings of a product; they are null if none is better than the present ones."""
     other, everywhere = SETTINGS["other"][product], np.arange(len(scorer.traffic.nodes))
     present = [result for result in scorer.results if result["product"] == product]

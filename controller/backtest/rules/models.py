@@ -114,7 +114,7 @@ def _error_runs(traffic: Traffic, server: int, length: int, case: Case, within_s
 def _late(traffic: Traffic, server: int, limit_s: float, *, in_doubt: bool) -> Floats:
     """float64[T], the requests over `limit_s`. The slow ones of a bad server may be, and count if `in_doubt`."""
     is_late = (traffic.slow_s[server] >= limit_s) | (in_doubt & (traffic.excess[1, server] > 0))
-    return np.where(is_late, traffic.slow[server], 0.0).astype(np.float64)
+    return np.asarray(np.where(is_late, traffic.slow[server], 0.0).astype(np.float64))
 
 
 @dataclass(frozen=True, slots=True)

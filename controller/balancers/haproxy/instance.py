@@ -463,7 +463,7 @@ class Balancer:
             answer = self.socket.ask(f"show servers state {backend}", ends_s)
             try:
                 present = answers.read_servers(self._backends, answer, time.monotonic())
-            except (ValueError, KeyError):
+            except ValueError, KeyError:
                 return False  # the next reading says why
             expected = (self.servers[name] for name in self._names[backend])
             if {server.settable for server in present.values()} != {server.settable for server in expected}:

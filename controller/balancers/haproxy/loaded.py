@@ -166,7 +166,7 @@ def _is_haproxy(pid: str) -> bool:
     """Whether a process of this machine is a HAProxy; False if /proc hides it."""
     try:
         return Path(f"/proc/{int(pid)}/comm").read_bytes().startswith(b"haproxy")
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return False
 
 

@@ -165,12 +165,12 @@ def read_servers(backends: GovernedBackends, answer: str, read_s: float) -> dict
     cells = dict(zip(columns, zip(*map(str.split, lines), strict=True), strict=True))
     backend_names = cells["be_name"]
     ports = cells["srv_port"]
-    names = list(map(sys.intern, map(backends.node, backend_names, cells["srv_name"])))
+    names = list(map(sys.intern, map(backends.node, backend_names, cells["srv_name"], strict=True)))
     check_statuses = list(map(int, cells.get("srv_check_status", ("0",) * len(names))))
     servers = map(
         Server,  # the arguments are in the order of its fields
         names,
-        map(_joined, cells["srv_addr"], ports),
+        map(_joined, cells["srv_addr"], ports, strict=True),
         _aliases(backend_names, cells["srv_fqdn"], ports),
         map(int, cells["srv_admin_state"]),
         map(int, cells["srv_op_state"]),
@@ -180,7 +180,7 @@ def read_servers(backends: GovernedBackends, answer: str, read_s: float) -> dict
         map(_is_enabled, cells["srv_agent_state"]),
         backend_names,
         repeat(read_s),
-        map(_passes, cells["srv_check_result"], check_statuses),
+        map(_passes, cells["srv_check_result"], check_statuses, strict=True),
         repeat(None),
         check_statuses,
         map(_NOTHING.__ne__, cells.get("srvrecord", repeat(_NOTHING))),

@@ -191,7 +191,7 @@ class HAProxyCounters(ServerCounters):
         length_s = 0.0 if self._last_s is None else at_s - self._last_s
         self._last_s = at_s
         # A server that one balancer does not have, or has not counted before, is counted by the others.
-        unknown = np.isnan(counts).all(axis=0)
+        unknown = np.isnan(np.array(counts)).all(axis=0)
         total = np.where(unknown, np.nan, np.nansum(counts, axis=0))
         unseen = [balancer.unseen for balancer in answers if balancer.unseen is not None]
         all_unseen = np.sum(unseen, axis=0) if unseen else None
@@ -434,7 +434,7 @@ def _parse(text: str, at_s: float, governed: GovernedBackends) -> Reading:
     facts = dict(line.split(": ", 1) for line in info.splitlines() if ": " in line)
     table = StatTable(f"pxname,{rest}")
     servers, backends = _governed_rows(table, governed)
-    names = tuple(map(sys.intern, map(governed.node, servers["pxname"], servers["svname"])))
+    names = tuple(map(sys.intern, map(governed.node, servers["pxname"], servers["svname"], strict=True)))
     backend_of = dict(zip(names, servers["pxname"], strict=True))
     counts = _parse_numbers(servers, _SERVER_COUNTS)
     is_tcp = [mode == "tcp" for mode in servers["mode"]]

@@ -21,7 +21,7 @@ from functools import cache
 from http import HTTPStatus
 from operator import itemgetter
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 from urllib.parse import quote, urlencode
 
 from controller.balancers.kind import ChangedMeanwhileError
@@ -61,8 +61,6 @@ _REVIEWS = "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews"
 _LATER = (HTTPStatus.TOO_MANY_REQUESTS, HTTPStatus.REQUEST_TIMEOUT)  # temporary refusals
 _BUDGET_REFUSALS = (HTTPStatus.TOO_MANY_REQUESTS, HTTPStatus.INTERNAL_SERVER_ERROR)  # the latter for several budgets
 _MESSAGE_MAX = 300  # characters
-
-_T = TypeVar("_T")
 
 
 class ConflictError(ChangedMeanwhileError):
@@ -113,9 +111,9 @@ class KubernetesApi:
         other.options = {**self.options, "dryRun": "All"}
         return other
 
-    def list(
-        self, resource: str, read: Callable[[Sequence[Document]], Iterable[_T]], ends_s: float, **selectors: str
-    ) -> tuple[Sequence[_T], float]:
+    def list[T](
+        self, resource: str, read: Callable[[Sequence[Document]], Iterable[T]], ends_s: float, **selectors: str
+    ) -> tuple[Sequence[T], float]:
         """List the objects of one kind, such as "pods"; returns them with the server's time of day, s.
 
         `read` parses the documents, which arrive in parts; `selectors` are `labelSelector` and `fieldSelector` in
@@ -144,7 +142,9 @@ class KubernetesApi:
 
         @cache
         def discover(route: str, key: str) -> Sequence[Document]:
-            return self._read(self._send("GET", route, ends_s), "to name its resources", itemgetter(key))
+            answer = self._send("GET", route, ends_s)
+            documents: Sequence[Document] = self._read(answer, "to name its resources", itemgetter(key))
+            return documents
 
         served: dict[str, str] = {}
         with expecting("the resources of a Kubernetes API server", f"see what answers at {self.url}"):
@@ -260,7 +260,7 @@ class KubernetesApi:
             reason = "; ".join(error.problems) if isinstance(error, ConfigInvalidError) else error
             raise PlantUnavailableError(f"the token of {self.source} cannot be used: {reason}") from error
 
-    def _read(self, answer: Answer, request: str, read: Callable[[Document], _T]) -> _T:
+    def _read[T](self, answer: Answer, request: str, read: Callable[[Document], T]) -> T:
         """Interpret a successful answer; `request` describes the request, such as "to list the pods"."""
         try:
             document = load_json(answer.body)

@@ -302,5 +302,5 @@ def own_namespace(token: str = "") -> str:
     try:
         claims = load_json(base64.urlsafe_b64decode(token.split(".")[1] + "=="))
         return str(claims["kubernetes.io"]["namespace"])
-    except (ValueError, LookupError, TypeError):
+    except ValueError, LookupError, TypeError:
         return "default"

@@ -100,7 +100,7 @@ def _cover(contexts: Sequence[Sequence[_Log]]) -> list[AccessLog]:
     return chosen
 
 
-def _mixed_formats(configuration: Configuration, reader: "_Reader", chosen: Collection[AccessLog]) -> Iterator[str]:
+def _mixed_formats(configuration: Configuration, reader: _Reader, chosen: Collection[AccessLog]) -> Iterator[str]:
     sources = {log.source for log in chosen}
     for directive, blocks in configuration.walk():
         if directive.name == "access_log" and directive.arguments and blocks:
@@ -207,7 +207,7 @@ def _is_no_file(path: Path) -> bool:
     try:
         target = path.readlink() if path.is_symlink() else path
         return target.is_relative_to("/proc") or target.parent == Path("/dev") or (path.exists() and not path.is_file())
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return False
 
 

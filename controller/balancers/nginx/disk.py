@@ -39,7 +39,7 @@ class Disk:
         digests: of each file, including certificates, by its path. Comments and spaces do not count.
     """
 
-    def __init__(self, main: Path, previous: "Disk | None" = None) -> None:
+    def __init__(self, main: Path, previous: Disk | None = None) -> None:
         self._read_at = time.time()
         self._versions: dict[str, tuple[int, ...]] = {}
         self.configuration = read_configuration(main, read=self._read, parse=_parsed)
@@ -86,7 +86,7 @@ class Disk:
     def _digest_of_data(self, file: str) -> str:
         try:
             return hashlib.sha256(self._read(Path(file))).hexdigest()
-        except (OSError, LimitError):
+        except OSError, LimitError:
             return str(self._versions[file])
 
 
@@ -117,7 +117,7 @@ def _words(directives: Sequence[Directive], text: str) -> Iterator[object]:
 def _version(file: str) -> tuple[int, ...]:
     try:
         status = os.stat(file)  # noqa: PTH116 - faster, and called for each file in each interval
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return ()
     return status.st_ctime_ns, status.st_size, status.st_ino
 

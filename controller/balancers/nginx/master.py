@@ -58,7 +58,7 @@ class Process:
             fields = (_PROC / f"{pid}/stat").read_bytes().rpartition(b") ")[2].split()
             title = os.fsdecode((_PROC / f"{pid}/cmdline").read_bytes()).replace("\0", " ").strip()
             return cls(pid, int(fields[1]), int(fields[19]) * TICK_S, fields[0].decode(), title)
-        except (OSError, IndexError):
+        except OSError, IndexError:
             return None
 
     @property

@@ -114,7 +114,7 @@ class Reloads:
             if reason and not state.problem:  # else an edit during the test may be the cause
                 raise BalancerRefusedError(request, f"`nginx -t` fails, so nothing was changed: {reason}")
             self._signal(request, state, change)
-        except (PlantError, OSError):
+        except PlantError, OSError:
             self._put_back(record, change)
             raise
         if reason := self._finish(state, ends_s):

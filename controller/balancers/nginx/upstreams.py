@@ -136,7 +136,7 @@ class Upstreams:
             texts[file] = text[: line.directive.spans[0][0]] + line.edited(edit) + text[line.end :]
         return {file: text for file, text in texts.items() if text != self._files[file]}
 
-    def _server(self, lines: Sequence["_Line"], method: str) -> Server:
+    def _server(self, lines: Sequence[_Line], method: str) -> Server:
         servers = [line.server for line in lines]
         # The line that says most about its requests stands for all.
         server = min(servers, key=lambda line: (line.is_down, line.state.is_held, line.is_backup))

@@ -21,7 +21,7 @@ def passes(server_url: str, check: Mapping[str, Any], ends_s: float) -> bool:
     """Whether a server passes a `healthCheck` by the monotonic time `ends_s`."""
     try:
         status = _final_status(server_url, check, ends_s)
-    except (PlantError, TimeoutError, ConfigInvalidError, ValueError):  # the last two for an invalid redirect
+    except PlantError, TimeoutError, ConfigInvalidError, ValueError:  # the last two for an invalid redirect
         return False
     if expected := check.get("status"):
         return bool(status == expected)

@@ -66,13 +66,13 @@ class Client:
         self.url, self.name = endpoint.url, endpoint.name
         self.transport = Transport(endpoint, token=token, headers=headers)
 
-    def ask(
+    def ask[Model: contract.Message](
         self,
-        route: contract.Route[wire.Answer],
+        route: contract.Route[Model],
         ends_s: float,
         body: Mapping[str, object] | None = None,
         arguments: Mapping[str, object] | None = None,
-    ) -> wire.Answer:
+    ) -> Model:
         """Send a request that may be repeated, and return its answer.
 
         Args:
@@ -90,7 +90,7 @@ class Client:
         answer = self._send_unless_missing(route, target, ends_s, body)
         return self._value(route, answer, f"{route.method} {target}")
 
-    def find(self, route: contract.Route[wire.Answer], ends_s: float) -> wire.Answer | None:
+    def find[Model: contract.Message](self, route: contract.Route[Model], ends_s: float) -> Model | None:
         """Read an optional route: None if it is missing."""
         answer = self._send_unless_missing(route, route.path, ends_s, None)
         return None if answer.status in _MISSING else self._value(route, answer, str(route))
@@ -152,7 +152,7 @@ class Client:
         left_s = max(0.0, ends_s - time.monotonic())
         return self.transport.request(method, route, deadline_s=left_s, body=content, repeatable=repeatable)
 
-    def _value(self, route: contract.Route[wire.Answer], answer: Answer, request: str) -> wire.Answer:
+    def _value[Model: contract.Message](self, route: contract.Route[Model], answer: Answer, request: str) -> Model:
         if answer.status == HTTPStatus.GONE and route in contract.PRUNED_ROUTES:
             raise PrunedError(request, "it is gone (HTTP 410)")
         if answer.status not in _SUCCESSES:

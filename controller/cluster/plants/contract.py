@@ -10,7 +10,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from enum import StrEnum
-from typing import Annotated, Any, Generic, Literal, Self, TypeVar
+from typing import Annotated, Any, Literal, Self
 
 import numpy as np
 from pydantic import (
@@ -610,11 +610,8 @@ class Step(StrEnum):
     OPTIONAL = "optional"
 
 
-Answer_co = TypeVar("Answer_co", bound=Message, covariant=True)
-
-
 @dataclass(frozen=True)
-class Route(Generic[Answer_co]):
+class Route[Answer: Message]:
     """One route of a cluster."""
 
     method: str
@@ -622,7 +619,7 @@ class Route(Generic[Answer_co]):
     step: Step
     capability: str | None  # announces it in `GET /capabilities`
     summary: str
-    answer: type[Answer_co]  # `Message` itself if IACE reads only the HTTP status
+    answer: type[Answer]  # `Message` itself if IACE reads only the HTTP status
     request: type[Message] | None = None
     query: Mapping[str, str] = field(default_factory=dict)  # the meaning of each argument, which is a whole number
 

@@ -112,7 +112,7 @@ class EmbeddedPlant(Plant):
         """The plant's name and system; it has every capability."""
         return self._info
 
-    def routes(self) -> "Blueprint":
+    def routes(self) -> Blueprint:
         """Return the routes of the QECS API over this cluster, to be registered in any Flask application."""
         from qecs.routes import qecs_blueprint  # noqa: PLC0415 - only served clusters need Flask
 

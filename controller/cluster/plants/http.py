@@ -290,12 +290,12 @@ class HttpPlant(Plant):
         now_s = time.monotonic()
         return now_s + min(self._deadline_s, (end_time - now_s) / 2)
 
-    def _ask(
+    def _ask[Model: contract.Message](
         self,
-        route: contract.Route[wire.Answer],
+        route: contract.Route[Model],
         body: Mapping[str, object] | None = None,
         arguments: Mapping[str, object] | None = None,
-    ) -> wire.Answer:
+    ) -> Model:
         """Send a request, if the server has the capability for it."""
         if route.capability is not None:
             self._require(route.capability)
@@ -337,7 +337,7 @@ class HttpLeaseKeeper(LeaseKeeper):
             body["take_over"] = True
         try:
             self._client.ask(contract.HOLD, end_time, body)
-        except (PlantRefusedError, UnsupportedError):
+        except PlantRefusedError, UnsupportedError:
             # Without proof of another controller this is a server that grants no leases, and epochs are used.
             with suppress(PlantRefusedError):
                 answer = self._client.find(contract.CONTROLLER, end_time)

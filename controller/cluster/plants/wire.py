@@ -3,7 +3,7 @@
 import reprlib
 from collections.abc import Mapping, Sequence
 from decimal import Decimal
-from typing import Any, TypeVar
+from typing import Any
 
 from pydantic import ValidationError
 
@@ -15,8 +15,6 @@ from controller.runtime.strict_json import unique_keys
 from controller.runtime.suggestions import joined
 from metrics.errors import PlantUnavailableError
 
-Answer = TypeVar("Answer", bound=contract.Message)
-
 PROBLEMS_NAMED = 6
 
 
@@ -27,7 +25,9 @@ class InvalidAnswerError(PlantUnavailableError):
         super().__init__(f"{source} gave an unexpected answer: {joined(list(problems), PROBLEMS_NAMED, '; ')}")
 
 
-def read(model: type[Answer], values: object, source: str, *, is_thorough: bool = False) -> Answer:
+def read[Answer: contract.Message](
+    model: type[Answer], values: object, source: str, *, is_thorough: bool = False
+) -> Answer:
     """The JSON values of an answer as its model; for `is_thorough` see `contract.THOROUGH`.
 
     Raises:

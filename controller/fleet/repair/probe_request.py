@@ -82,7 +82,7 @@ def send(address: str, request: Request, timeout_s: float) -> Reply:
         first_line = _exchange(connection, request._replace(host=request.host or address))
     except TimeoutError:
         return Reply(Readiness.HANGS)
-    except (OSError, ValueError):  # the latter for a name that TLS does not allow
+    except OSError, ValueError:  # the latter for a name that TLS does not allow
         first_line = b""
     return _reply(first_line) if first_line or request.path else Reply(Readiness.ANSWERS)
 

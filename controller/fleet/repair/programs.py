@@ -163,5 +163,5 @@ def _parsed(key: str, text: bytes) -> ProgramEnded | None:
         elif code:
             problem = f"it ended with exit code {code}" if code > 0 else f"it was ended by signal {-code}"
         return ProgramEnded(key, code, result["took_s"], problem, result["output"], result["output_file"])
-    except (ValueError, KeyError, TypeError):
+    except ValueError, KeyError, TypeError:
         return ProgramEnded(key, problem=INTERRUPTED)

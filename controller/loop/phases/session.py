@@ -8,7 +8,7 @@ import math
 from collections.abc import Callable, Generator, Sequence
 from dataclasses import dataclass, replace
 from itertools import pairwise
-from typing import Any, TypeVar
+from typing import Any
 
 from controller.config.check_names import ACCEPTABLE_CHECKS, checks_named_by
 from controller.config.settings import Config
@@ -23,8 +23,7 @@ from metrics.store.rollups import Store
 from metrics.store.writer import NS_PER_S, StoreWriter
 from state.exit_codes import CheckResult, CheckStatus
 
-Result = TypeVar("Result")
-Ticking = Generator[None, ProcessedTick, Result]
+type Ticking[Result] = Generator[None, ProcessedTick, Result]
 CATCH_UP_TICKS = 1000
 NOT_PUBLISHED = "the cluster publishes no such KPI"
 

@@ -8,7 +8,7 @@ from contextlib import AbstractContextManager
 from functools import partial
 from inspect import signature
 from queue import SimpleQueue
-from typing import TYPE_CHECKING, Any, NoReturn, TypeVar
+from typing import TYPE_CHECKING, Any, NoReturn
 
 from controller.runtime.plant import Plant, PlantInfo
 from metrics.errors import PlantUnavailableError, UnsupportedError
@@ -19,8 +19,6 @@ if TYPE_CHECKING:
     from controller.runtime.clock import Clock
     from controller.views.telemetry.counters import Meter
 
-
-T = TypeVar("T")
 
 READING = (
     "connect",
@@ -55,7 +53,7 @@ class WrappedPlant(Plant):
     def __init__(self, plant: Plant) -> None:
         self._plant = plant
 
-    def _call(self, name: str, call: Callable[[], T], deadline_s: float | None = None) -> T:
+    def _call[T](self, name: str, call: Callable[[], T], deadline_s: float | None = None) -> T:
         """Call the plant's method `name`; `deadline_s` is None for calls without a deadline."""
         del name, deadline_s
         return call()
@@ -145,7 +143,7 @@ class MeteredPlant(WrappedPlant):
         self._meter = meter
         self._clock = clock
 
-    def _call(self, name: str, call: Callable[[], T], deadline_s: float | None = None) -> T:
+    def _call[T](self, name: str, call: Callable[[], T], deadline_s: float | None = None) -> T:
         del name, deadline_s
         with self._meter.calling(self._clock):
             return call()
@@ -190,7 +188,7 @@ class BoundedPlant(WrappedPlant):
         self._given_up = True
         self._done.set()
 
-    def _call(self, name: str, call: Callable[[], T], deadline_s: float | None = None) -> T:
+    def _call[T](self, name: str, call: Callable[[], T], deadline_s: float | None = None) -> T:
         deadline_s = self._deadline_s if deadline_s is None else deadline_s
         if self._given_up:
             raise PlantUnavailableError("the request was not sent, because IACE is stopping")

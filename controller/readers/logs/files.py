@@ -35,7 +35,7 @@ ROTATION_S = 2.0  # that the times of a file may share with those of the next on
 LOKI_BYTES_MAX = 1 << 28  # of an answer, which is sorted in memory
 UNREAD_MAX = 200_000  # lines of a file before its first request
 
-_Blocks = Generator[tuple[Requests, int], None, None]
+_Blocks = Generator[tuple[Requests, int]]
 
 _OTHER_PACKERS = {b"\x28\xb5\x2f\xfd": "zstd -dc", b"PK\x03\x04": "unzip -p", b"LPKSHHRH": "journalctl --file"}
 _LOKI_ANSWER = re.compile(rb'\s*\{\s*"status"\s*:\s*"success"\s*,\s*"data"\s*:\s*\{\s*"resultType"\s*:\s*"streams"')

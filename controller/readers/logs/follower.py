@@ -52,7 +52,7 @@ class Follower(Protocol):
         """Show a lasting problem where the operators of this source look for it, without waiting."""
         del problem
 
-    def parts(self) -> Sequence["Follower"]:
+    def parts(self) -> Sequence[Follower]:
         """The independent logs to read instead of this one, if it has found several. They are closed with it."""
         return ()
 

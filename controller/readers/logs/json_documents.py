@@ -44,7 +44,7 @@ class _Splitter:
         while start < len(text):
             try:
                 end = _DECODER.raw_decode(text, start)[1] if text[start] == "{" else None
-            except (ValueError, RecursionError):
+            except ValueError, RecursionError:
                 end = None
             if end is not None:
                 self._last_record = _LINE_BREAK.sub("", text[start:end])

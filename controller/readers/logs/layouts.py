@@ -34,7 +34,7 @@ class Field(NamedTuple):
     unit: str = ""
 
     @classmethod
-    def parse(cls, name: str) -> "Field":
+    def parse(cls, name: str) -> Field:
         """From a name such as `status` or `server_time_ms`."""
         match = _UNIT.fullmatch(name)
         return cls(match[1], match[2]) if match else cls(name)
@@ -95,7 +95,7 @@ class TextLayout:
     quotes: int | None = None
 
     @classmethod
-    def parse(cls, template: str, *, is_table: bool = False) -> "TextLayout":
+    def parse(cls, template: str, *, is_table: bool = False) -> TextLayout:
         """From a text with $field, or ${field:N} for a field with at least N bytes."""
         start, *parts = VARIABLE.split(template.rstrip(" "))
         steps: list[Step] = []
@@ -282,7 +282,7 @@ def record_in(line: str) -> dict[str, Any]:
         record: dict[str, Any] = json.loads(
             line[line.index("{", start) :], parse_float=str, parse_int=str, strict=False
         )
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return {}
     return record
 

@@ -136,7 +136,7 @@ class LogParser:
         source.lines += len(block.lines)
         return block.requests(self.names)
 
-    def _may_guess(self, block: "_Block", source: _Source) -> bool:
+    def _may_guess(self, block: _Block, source: _Source) -> bool:
         """A known format is never guessed anew, or a client could have its own text read as the server.
 
         One that the user has not named is known once it has read most lines, and for as long as it reads any.
@@ -151,7 +151,7 @@ class LogParser:
             self.note(printable(note, NOTE_MAX))
         return LineReader(recognised, self._numbering, self._options)
 
-    def _find_header(self, source: _Source, block: "_Block") -> None:
+    def _find_header(self, source: _Source, block: _Block) -> None:
         lines = [line[:SAMPLE_BYTES_MAX] for line in block.lines.take(block.left[:SAMPLE_LINES]).strings()]
         earlier = [self._options.header] if self._options.header else source.first_lines
         for index, header in enumerate([*earlier, *lines[:HEADER_WITHIN]], start=1 - len(earlier)):
@@ -162,7 +162,7 @@ class LogParser:
                 return
         source.first_lines = lines[-1:]
 
-    def _improve_readers(self, block: "_Block") -> None:
+    def _improve_readers(self, block: _Block) -> None:
         """Look for a server that appears late: as a new key of JSON, or where a guessed format only had dashes.
 
         Such lines fit the reader that lacks the server, so they are never left over for a new one.
@@ -180,7 +180,7 @@ class LogParser:
                 self.counts.notes[:] = [note for note in self.counts.notes if note not in outdated]
                 self._readers[index] = self._reader(better)
 
-    def _new_guess(self, reader: LineReader, block: "_Block") -> Recognised | None:
+    def _new_guess(self, reader: LineReader, block: _Block) -> Recognised | None:
         """A format with servers for the lines of a reader, if some of them have an address with a port."""
         if reader.format.names_servers or self._failed_guesses >= ATTEMPTS_MAX:  # the addresses are those of clients
             return None
@@ -194,7 +194,7 @@ class LogParser:
         self._failed_guesses += 1
         return None
 
-    def _read_others(self, block: "_Block", source: _Source) -> dict[int, str]:
+    def _read_others(self, block: _Block, source: _Source) -> dict[int, str]:
         """Recognise the formats of the lines that no reader has taken; returns those that remain, by their indices."""
         if source.table is None and not self._readers and not self._unknown_shapes:  # saves decoding all lines
             sample = recognition.sample_of(block.lines.take(block.left), TYPICAL_LINES)
@@ -221,7 +221,7 @@ class LogParser:
                 self._unknown_shapes[shape] = self._unknown_shapes.get(shape, 0) + 1
         return texts
 
-    def _count_left(self, texts: Mapping[int, str], block: "_Block", source: _Source, name: str) -> None:
+    def _count_left(self, texts: Mapping[int, str], block: _Block, source: _Source, name: str) -> None:
         """Count these lines of a block, by their indices, as ignored or unread."""
         for index, line in texts.items():
             if line == source.header or _is_message(line[:SAMPLE_BYTES_MAX], source.lines + index, source):
@@ -251,7 +251,7 @@ class LogParser:
         """An attempt takes milliseconds, so a stream of ever new unknown lines gets only one now and then."""
         return 4 * ATTEMPTS_MAX + GUESS_LINES_MIN * self._sources_seen + self.counts.unread / UNREAD_PER_ATTEMPT
 
-    def _try_to_recognise(self, line: str, block: "_Block", source: _Source) -> bool:
+    def _try_to_recognise(self, line: str, block: _Block, source: _Source) -> bool:
         """Whether a new reader for this line has read any."""
         sample_lines = recognition.sample_of(block.lines.take(block.left), SAMPLE_LINES)
         lines = [

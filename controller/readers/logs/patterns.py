@@ -93,7 +93,9 @@ class PatternLayout:
                 return self._head.match(data, start, end) is not None
             return self._whole.match(data, start, end) is not None
 
-        return np.fromiter(map(is_spoiled, lines.starts.tolist(), lines.ends.tolist()), np.bool_, len(lines))
+        return np.fromiter(
+            map(is_spoiled, lines.starts.tolist(), lines.ends.tolist(), strict=True), np.bool_, len(lines)
+        )
 
     def _hides_quote(self, data: bytes, start: int, end: int) -> bool:
         return self.has_bare_backslashes and data.find(ESCAPED_QUOTE, start, end) >= 0

@@ -103,7 +103,7 @@ class Requests:
         """The line of the log behind a row, without personal data and control characters."""
         return self.masked_line(int(self.line[row]))
 
-    def evidence(self) -> "Evidence":
+    def evidence(self) -> Evidence:
         """What the tries say about their servers, in the terms of the model."""
         status = np.where(self.status == 0, np.int16(200), self.status)  # the log has no statuses
         status[self.outcome == Outcome.FAILED.value] = NO_ANSWER

@@ -122,7 +122,7 @@ def _without_origin(targets: Spans) -> Spans:
 
 def _paths(targets: Spans) -> tuple[NDArray[np.uint8], Bits]:
     """The first bytes of each target as a row, and which of them belong to its path."""
-    windows = targets.text.windows(targets.starts, _width(targets.lengths.max()))
+    windows = targets.text.windows(targets.starts, _width(int(targets.lengths.max())))
     is_end = windows == SPACE
     is_end |= windows == ord("?")
     ends = packed(is_end)

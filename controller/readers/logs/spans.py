@@ -57,7 +57,7 @@ class Text:
         self._latest = _Windows(np.zeros(0, np.intp), np.zeros((0, WORD_BITS), np.uint8), {})
         self._windows: dict[int, NDArray[Any]] = {}
 
-    def lines(self) -> "Spans":
+    def lines(self) -> Spans:
         """All lines, without their ends and the spaces before these."""
         ends = self._rare_positions(NEWLINE)
         starts = np.append(len(MARGIN), ends + 1)[:-1]
@@ -78,7 +78,7 @@ class Text:
         if width not in self._windows:
             dtype = "u8" if width == WORD else f"V{width}"  # numbers are copied faster
             self._windows[width] = np.ndarray((len(self.data) - width + 1,), dtype, self.data, 0, (1,))
-        return self._windows[width][starts].view(np.uint8).reshape(-1, width)
+        return np.asarray(self._windows[width][starts].view(np.uint8).reshape(-1, width))
 
     def has(self, starts: Indices, literal: bytes, known: int = 0) -> Flags:
         """Whether a literal stands at each start; its first `known` bytes need not be compared."""
@@ -237,7 +237,7 @@ class Spans:
         """Some of the rows."""
         return type(self)(self.text, self.starts[rows], self.ends[rows])
 
-    def where(self, condition: Flags, other: "Spans") -> Self:
+    def where(self, condition: Flags, other: Spans) -> Self:
         """These spans where the condition holds, else the other ones."""
         starts, ends = np.where(condition, self.starts, other.starts), np.where(condition, self.ends, other.ends)
         return type(self)(self.text, starts, ends)
@@ -262,7 +262,7 @@ class Spans:
         """Each up to a literal."""
         return type(self)(self.text, self.starts, self.text.search(self.starts, self.ends, literal))
 
-    def after(self, head: "Spans", gap: int | Indices = 1) -> Self:
+    def after(self, head: Spans, gap: int | Indices = 1) -> Self:
         """What follows a `head` and a gap of some bytes."""
         return type(self)(self.text, np.minimum(head.ends + gap, self.ends), self.ends)
 

@@ -111,7 +111,7 @@ def _lines_of_batch(batch: re.Match[bytes]) -> bytes:
 def _parsed(text: bytes) -> Any:  # noqa: ANN401 - any JSON
     try:
         return json.loads(text.decode(errors="replace"))
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return None
 
 

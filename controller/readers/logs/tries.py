@@ -37,7 +37,7 @@ class Listed(NamedTuple):
         """Whether each is the last of its line."""
         return np.append(self.line[1:] != self.line[:-1], values=True)
 
-    def without_error_pages(self, status: Statuses, server_status: Statuses) -> "Listed":
+    def without_error_pages(self, status: Statuses, server_status: Statuses) -> Listed:
         """Without the tries that only fetched the page for an earlier error; the arguments have a row for each try."""
         is_error = (status >= REJECTIONS) & ((server_status == status) | (np.minimum(status, server_status) >= ERRORS))
         is_cause = is_error & self.is_redirected & ~np.append(self.is_redirected[1:], values=False)

@@ -22,7 +22,7 @@ from dataclasses import dataclass
 from http import HTTPStatus
 from queue import SimpleQueue
 from statistics import median_low
-from typing import Any, TypeVar
+from typing import Any
 from urllib.parse import urlencode
 from weakref import WeakValueDictionary
 
@@ -73,7 +73,7 @@ class Table:
     values: NDArray[np.float64]  # float64[times, series], NaN for a missing sample
 
     @classmethod
-    def joined(cls, tables: Sequence["Table"]) -> "Table":
+    def joined(cls, tables: Sequence[Table]) -> Table:
         """Join the answers to one query for consecutive times."""
         values: dict[tuple[tuple[str, str], ...], NDArray[np.float64]] = {}  # by the labels of each series
         rows = sum(len(table.values) for table in tables)
@@ -230,8 +230,6 @@ _SHOWN_CHARACTERS = 200
 # Version 1.79 ignores the second in range queries, see `Prometheus._true_points`.
 _UNCACHED = {"nocache": "1", "latency_offset": "1ms"}
 
-_T = TypeVar("_T")
-
 
 class Prometheus:
     """A client for one Prometheus. Every call ends at `ends_s` of `time.monotonic()`, in an answer or a `PlantError`.
@@ -330,7 +328,7 @@ class Prometheus:
             times = {"start": _time(span.start_s), "end": _time(span.end_s), "step": str(span.step_s)}
         return self._query({"query": query, **times}, lambda data: read_table(data, span), ends_s)
 
-    def _query(self, form: Mapping[str, str], read: Callable[[Any], _T], ends_s: float) -> _T:
+    def _query[T](self, form: Mapping[str, str], read: Callable[[Any], T], ends_s: float) -> T:
         """Send a query; `read` converts the data of its answer."""
         route, query = "/api/v1/query_range" if "step" in form else "/api/v1/query", form["query"]
         excerpt = query if len(query) <= _SHOWN_CHARACTERS else f"{query[:_SHOWN_CHARACTERS]}…"

@@ -13,7 +13,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, fields, replace
 from itertools import pairwise
 from statistics import median_low
-from typing import Any, ClassVar, NamedTuple, Protocol, Self, TypeAlias
+from typing import Any, ClassVar, NamedTuple, Protocol, Self
 
 import numpy as np
 
@@ -312,7 +312,7 @@ class SlowBound:
         return f"{self.seconds:g} s" if self.seconds >= 1 else f"{self.seconds * 1000:g} ms"
 
 
-Buckets: TypeAlias = Mapping[str, float]
+type Buckets = Mapping[str, float]
 """The requests of ten minutes up to each bound, by the label `le`."""
 
 
@@ -324,7 +324,7 @@ class Reading(NamedTuple):
     tails: Mapping[str, float]  # see `_read_tails`; empty unless some service has a long tail
 
 
-Bounds: TypeAlias = Mapping[str, SlowBound | str]
+type Bounds = Mapping[str, SlowBound | str]
 """The bound of each service, or the reason why it has none despite enough requests."""
 
 

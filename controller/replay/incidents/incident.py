@@ -83,7 +83,7 @@ class Outcome:
     decision: Decision
     at_s: float | None = None
 
-    def agrees_with(self, other: "Outcome") -> bool:
+    def agrees_with(self, other: Outcome) -> bool:
         """Whether it is the same decision within `TOLERANCE_S`; one without a time agrees at any time."""
         apart_s = 0.0 if self.at_s is None or other.at_s is None else abs(self.at_s - other.at_s)
         return self.decision is other.decision and round(apart_s, 3) <= TOLERANCE_S

@@ -2,7 +2,7 @@
 
 from collections.abc import Mapping, Sequence
 from dataclasses import fields, replace
-from typing import Any, TypeVar
+from typing import Any
 
 import numpy as np
 
@@ -21,7 +21,6 @@ from metrics.observation import (
     fleet_of,
 )
 
-Record = TypeVar("Record")
 Observed = tuple[Observation, float, bool]  # with `ahead_s` and `is_starting` of `Tick`
 
 # The tables by the names of servers.
@@ -93,7 +92,7 @@ def _since_s(since_s: Floats, start_s: float) -> Floats:
     return np.where(since_s < start_s - 60.0, -np.inf, since_s.round(3))
 
 
-def _of_servers(record: Record, topology: Topology) -> Record:
+def _of_servers[Record](record: Record, topology: Topology) -> Record:
     """The record without the names of other services' servers in its sets and tables."""
     changes: dict[str, Any] = {}
     for field in fields(record):  # type: ignore[arg-type]  # a dataclass
@@ -105,7 +104,7 @@ def _of_servers(record: Record, topology: Topology) -> Record:
     return replace(record, **changes)  # type: ignore[type-var]  # a dataclass
 
 
-def _only(by_server: Mapping[str, Record], topology: Topology) -> dict[str, Record]:
+def _only[Record](by_server: Mapping[str, Record], topology: Topology) -> dict[str, Record]:
     return {node: by_server[node] for node in topology.nodes if node in by_server}
 
 

@@ -339,8 +339,9 @@ class SharedLease:
             rows = self._database.execute(RAISE, {"plant": self.plant, "epoch": self.epoch, "seen": latest_epoch})
             if not rows:
                 raise self._lost_lead()
-            self.epoch = rows[0][0]
-            return self.epoch
+            epoch: int = rows[0][0]
+            self.epoch = epoch
+            return epoch
 
     def release(self, now_s: float) -> None:
         """Release the lease, so that another controller can take over immediately."""

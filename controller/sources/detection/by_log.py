@@ -12,7 +12,7 @@ import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from itertools import compress
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 import numpy as np
 
@@ -65,7 +65,6 @@ from metrics.small_arrays import has_any
 from metrics.store.activity_store import ActivityStore
 
 _log = logging.getLogger(f"iace.{__name__}")
-_Value = TypeVar("_Value")
 
 EARLIER_BYTES = 4 << 20  # of each file, which show at the start how the servers used to be
 COVERED = 0.8  # share of the counted requests that a log must have
@@ -469,9 +468,9 @@ class LogEvidence(EvidenceSource):
             yield MissingData(frozenset({topology.nodes[silence.server]}), silence.text(), _MAY_HANG, may_hang=True)
 
 
-def _by_best_source(
-    by_counters: Mapping[str, _Value], logged: Mapping[int, _Value], is_covered: Bools, topology: Topology
-) -> dict[str, _Value]:
+def _by_best_source[Value](
+    by_counters: Mapping[str, Value], logged: Mapping[int, Value], is_covered: Bools, topology: Topology
+) -> dict[str, Value]:
     """What the log says of the servers that it covers, and what the counters say of the others."""
     uncovered = {node: value for node, value in by_counters.items() if not is_covered[topology.index[node]]}
     return uncovered | {topology.nodes[server]: value for server, value in logged.items() if is_covered[server]}

@@ -24,7 +24,7 @@ from controller.sources.kinds.prometheus.scrape import LOOK_EVERY_S, Scrape
 from controller.sources.nodes import NodeIndex
 from metrics.errors import PlantError
 from metrics.fleet.model import PROBATION_NATS, limit_nats, nats_against
-from metrics.observation import Bools, Fleet, Floats, MissingData, NodeId, Observation, Topology, fleet_of
+from metrics.observation import Bools, Fleet, Floats, MissingData, NodeId, Observation, PerNode, Topology, fleet_of
 from metrics.shell_text import iace_command
 from metrics.time_text import duration
 
@@ -90,7 +90,7 @@ def are_requests_lost(requests: Floats, server: int, periods: int) -> bool:
     return bool(later < if_moved * earlier and nats >= PROBATION_NATS)
 
 
-def _is_even(requests: Floats, usual: Floats) -> Bools:
+def _is_even(requests: PerNode, usual: PerNode) -> Bools:
     return np.asarray((requests >= EVEN * usual) & (requests * EVEN <= usual) & (usual > 0.0))
 
 

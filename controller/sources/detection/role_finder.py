@@ -48,7 +48,7 @@ class RoleFinder:
         self._read_s, before = moment.now_s, self._services.roles
         with suppress(PlantError):
             levels = _read_levels([signal for signal in signals if isinstance(signal, Mean | Slow)], index, moment)
-            has_values = np.asarray(np.isfinite([signal.usual for signal in levels]).any(axis=0))
+            has_values = np.asarray(np.isfinite(np.array([signal.usual for signal in levels])).any(axis=0))
             self._measured = frozenset(node for node, has in zip(index.names, has_values, strict=True) if has)
             roles = self._roles(index.names, levels)
             if new := sorted(set(roles.values()) - set(self._services.roles.values())):

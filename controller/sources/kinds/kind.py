@@ -42,13 +42,13 @@ class Source(Section):
 class SourceKind(Source):
     """A source that counts the requests of a balancer's servers each second."""
 
-    def is_used(self, balancer: "BalancerKind | None") -> bool:
+    def is_used(self, balancer: BalancerKind | None) -> bool:
         """Whether the configuration asks for this source; by default, if one of its settings is changed."""
         del balancer
         return self.is_configured
 
     @abstractmethod
-    def make_counters(self, balancer: "BalancerKind") -> "ServerCounters":
+    def make_counters(self, balancer: BalancerKind) -> ServerCounters:
         """Create what counts the requests of this balancer's servers; `ConfigInvalidError` for a wrong address."""
 
 
@@ -60,5 +60,5 @@ class MetricsKind(Source):
         return self.is_configured
 
     @abstractmethod
-    def make_client(self, url: str, headers: Headers) -> "Prometheus":
+    def make_client(self, url: str, headers: Headers) -> Prometheus:
         """Create what sends the queries, with the headers of `[plant]`; `ConfigInvalidError` for a wrong address."""

@@ -163,7 +163,7 @@ class FollowedFiles(Follower):
         for path in paths:
             try:
                 status = os.stat(path)  # noqa: PTH116 - hundreds of paths in every tick
-            except (FileNotFoundError, NotADirectoryError):
+            except FileNotFoundError, NotADirectoryError:
                 continue
             except OSError as error:
                 problem = LogProblem(f"{path} cannot be read: {error.strerror}", _UNREADABLE)

@@ -131,7 +131,7 @@ class LiveLog:
         """The settings of its writer, as far as that is known."""
         return self._follower.remedies
 
-    def parts(self) -> list["LiveLog"]:
+    def parts(self) -> list[LiveLog]:
         """The independent logs of this source: those of its gateways, or only itself."""
         self._parts = {part: self._parts.get(part) or LiveLog(part, *self._settings) for part in self._follower.parts()}
         return list(self._parts.values()) or [self]

@@ -139,7 +139,7 @@ def unix_queue_length() -> int | None:
     """How many datagrams a unix socket holds; None if that is unknown."""
     try:
         return int(_QUEUE_LENGTH.read_text(encoding="ascii"))
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None
 
 

@@ -59,12 +59,12 @@ class Tries:
     earlier_requests: Requests
     cached: Floats
 
-    def take(self, rows: Bools) -> "Tries":
+    def take(self, rows: Bools) -> Tries:
         """Some of the tries."""
         columns = {name: getattr(self, name)[rows] for name in ("requests", "stream", "is_last", "began_s")}
         return replace(self, **columns)
 
-    def begun_after(self, since_s: Floats) -> "Tries":
+    def begun_after(self, since_s: Floats) -> Tries:
         """The tries that began after these times, one for each server."""
         is_new = self.began_s >= since_s[self.requests.server]
         if has_all(is_new):

@@ -10,7 +10,6 @@ import re
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from typing import TypeVar
 
 import numpy as np
 from numpy.typing import NDArray
@@ -96,8 +95,6 @@ class Restarts(Queried):
 
 RATIO_MAX = 10  # between two scrape intervals; a node without new data for more ticks would count as silent
 
-AnyQueried = TypeVar("AnyQueried", bound=Queried)
-
 
 @dataclass(frozen=True, slots=True)
 class ScrapeClass:
@@ -112,7 +109,7 @@ class ScrapeClass:
         """The windows in which their requests are counted, s, ascending."""
         return promql.windows_s(self.interval_s)
 
-    def select(self, queried: AnyQueried) -> AnyQueried:
+    def select[AnyQueried: Queried](self, queried: AnyQueried) -> AnyQueried:
         """Restrict metrics to these targets."""
         return queried.where("job", promql.one_of(self.jobs), self.operator) if self.operator else queried
 

@@ -22,7 +22,7 @@ from metrics.time_text import date_time, duration, unix_time
 from state.problems.problem import Condition, SubjectKind, Urgency, Wait
 
 if TYPE_CHECKING:
-    from typing_extensions import ReadOnly
+    from typing import ReadOnly
 
     from controller.views.answers.events import ChangeFields
     from controller.views.answers.problems import AdviceFields, HeldBackFields

@@ -283,7 +283,8 @@ def _record_http(request: Request, outcome: Outcome) -> None:
             prepared.headers.update(request.headers)
             url = urlsplit(prepared.url)
             proxy = proxy_for(url.scheme, url.hostname or "", url.port or (443 if url.scheme == "https" else 80))
-            response = super().send(prepared, **options | {"proxies": {"all": proxy.full_url} if proxy else {}})
+            options["proxies"] = {"all": proxy.full_url} if proxy else {}
+            response = super().send(prepared, **options)
             wait = response.headers.get("Retry-After", "")
             outcome.replies.append(Reply(response.status_code, response.text[:_ANSWER_MAX], wait))
             if response.status_code == HTTPStatus.TOO_MANY_REQUESTS:

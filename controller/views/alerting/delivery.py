@@ -13,6 +13,7 @@ from collections.abc import Callable, Mapping
 from contextlib import closing, suppress
 from dataclasses import asdict, replace
 from http import HTTPStatus
+from typing import Any
 from urllib.parse import unquote
 
 from controller.config.secrets import secret
@@ -212,7 +213,7 @@ def _with_message(request: Request, message: Message) -> Request:
     is_resolved = message.fields.get("status") == "resolved"
     severity = "resolved" if is_resolved else message.fields.get("severity", "info")
     text = message.text if len(message.text) <= _TEXT_MAX else message.text[:_TEXT_MAX].rpartition("\n")[0]
-    incidents = {"opens": dict(message.opens), "closes": list(message.closes)}
+    incidents: dict[str, Any] = {"opens": dict(message.opens), "closes": list(message.closes)}
     return Request(**asdict(replace(request, subject=message.subject, text=text, severity=severity)) | incidents)
 
 

@@ -50,7 +50,7 @@ class TlsSocket(ssl.SSLSocket):
         try:
             with self.turn:
                 return super().send(*args)
-        except (ssl.SSLWantReadError, ssl.SSLWantWriteError):
+        except ssl.SSLWantReadError, ssl.SSLWantWriteError:
             raise BlockingIOError(errno.EWOULDBLOCK, "not yet") from None
 
 

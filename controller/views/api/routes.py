@@ -7,7 +7,7 @@ import re
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
-from typing import Annotated, TypeVar
+from typing import Annotated
 
 from flask import Response, g, request
 from werkzeug.wsgi import ClosingIterator
@@ -43,7 +43,6 @@ ANSWERS_MAX = 16  # that are kept
 RENDER_EVERY_S = 0.25  # more frequent scrapes, which are not limited, get the same answer
 SUBJECT_MAX = 200
 UNKNOWN_ID = 10**18  # above every id
-_T = TypeVar("_T")
 
 
 def add_routes(routes: Routes, port: Port, hub: StreamHub, access: Access) -> None:
@@ -357,7 +356,7 @@ def _result(answer: Answer, tip: Commanded | None = None) -> CommandAnswer:
     raise ApiError(409, answer.text, fields=fields)
 
 
-def _attempted(attempt: Callable[[], _T]) -> _T:
+def _attempted[T](attempt: Callable[[], T]) -> T:
     """The result of a command, with its errors as answers."""
     try:
         return attempt()

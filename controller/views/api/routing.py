@@ -17,7 +17,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from importlib.metadata import version
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from flask import Flask, Response, current_app, g, render_template, request
 from pydantic import BaseModel, ValidationError
@@ -50,7 +50,6 @@ _PROBLEMS_MAX = 20
 
 Json = Mapping[str, object]  # a whole answer
 View = Callable[["Call"], Json | Response]
-_Model = TypeVar("_Model", bound=BaseModel)
 
 
 @dataclass(frozen=True, slots=True)
@@ -272,7 +271,7 @@ def _key() -> str | None:
     return _valid(lambda: IdempotencyHeaders.model_validate(sent), "bad request").key or None
 
 
-def _valid(validate: Callable[[], _Model], reason: str | None) -> _Model:
+def _valid[Model: BaseModel](validate: Callable[[], Model], reason: str | None) -> Model:
     """The validated part of a request; a refusal is counted under `reason`."""
     try:
         return validate()

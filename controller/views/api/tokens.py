@@ -92,7 +92,7 @@ class Token:
             return TokenStatus.REVOKED
         return TokenStatus.EXPIRED if self.expires_s is not None and now_s >= self.expires_s else TokenStatus.VALID
 
-    def described(self) -> "TokenFields":
+    def described(self) -> TokenFields:
         """Its owner, role and validity as JSON values."""
         return {
             "name": self.name,

@@ -45,7 +45,7 @@ class Sums(NamedTuple):
         """The end of the last step."""
         return self.from_s + self.steps * self.step_s
 
-    def within(self, from_s: float, until_s: float) -> "Sums":
+    def within(self, from_s: float, until_s: float) -> Sums:
         """The steps that lie completely within that time."""
         first = max(0, math.ceil((from_s - self.from_s) / self.step_s))
         end = max(first, min(self.steps, math.floor((until_s - self.from_s) / self.step_s)))

@@ -35,7 +35,7 @@ def parse_period(text: str, now_s: float) -> Period:
     """
     try:
         return _parse(" ".join(text.split()), now_s)
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         raise ValueError(f"expected a time such as {EXAMPLES}, got {text[:40]!r}") from None
 
 

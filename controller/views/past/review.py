@@ -99,7 +99,7 @@ class Disturbance:
     symptom: Symptom = Symptom.OTHER
     is_unreported: bool = False  # whether the daemon has reported no problem for it, as for a brief burst of errors
 
-    def overlaps(self, other: "Disturbance") -> bool:
+    def overlaps(self, other: Disturbance) -> bool:
         """Whether both lasted at some time."""
         return (other.end is None or self.start <= other.end) and (self.end is None or other.start <= self.end)
 

@@ -65,7 +65,7 @@ def _curve(label: str, samples: Sequence[Sample], span: Span) -> Chart:
     low, high = values.min(), values.max()
     xs = np.interp(times_ns / NS_PER_S, span, (LABELS_PX, LABELS_PX + PLOT_PX))
     ys = np.interp(values, (low, high), (CHART_PX - 2, 2))
-    points = " ".join(f"{x:.0f},{height:.0f}" for x, height in zip(xs, ys, strict=True))
+    points = " ".join(f"{x:.0f},{height:.0f}" for x, height in zip(xs, np.asarray(ys), strict=True))
     return Chart(label, f"{low:.3g} to {high:.3g}", "curve", f"M{points}")
 
 

@@ -217,7 +217,7 @@ class StoredCounts:
             self._nearest(self._samples(service, kpi, start, end, step_s, Aggregate.MEAN), times_s, step_s)
             for kpi in (ERROR_RATIO, SLOW_RATIO)
         )
-        if np.isnan([failed, slow]).all():
+        if np.isnan(failed).all() and np.isnan(slow).all():
             return None
         return Course(start.unix_s, step_s, failed, slow, is_worst_service=self._is_worst_service(service))
 
@@ -233,7 +233,9 @@ class StoredCounts:
         sampled_s, values = np.array(sorted(dated)).T
         usual_s = float(np.median(np.diff(sampled_s))) if len(dated) > 1 else step_s
         nearest = ((sampled_s[1:] + sampled_s[:-1]) / 2).searchsorted(times_s)
-        return np.where(np.abs(sampled_s[nearest] - times_s) <= max(usual_s, step_s), values[nearest], np.nan)
+        return np.asarray(
+            np.where(np.abs(sampled_s[nearest] - times_s) <= max(usual_s, step_s), values[nearest], np.nan)
+        )
 
     def _is_worst_service(self, service: str) -> bool:
         """Whether only the KPIs of a whole fleet are stored for one of its services."""

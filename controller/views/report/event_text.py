@@ -113,7 +113,7 @@ def because(guard: str, observed: float, limit: float, servers: int = 0, terms: 
     return (terms or vocabulary()).fill(text, servers=noun, **figures, **counts)
 
 
-def why_refused(refusal: "Refusal | Blocked", terms: Vocabulary | None = None) -> str:
+def why_refused(refusal: Refusal | Blocked, terms: Vocabulary | None = None) -> str:
     """Explain a refusal, or why a limit has kept a server in service."""
     if detail := getattr(refusal, "detail", ""):
         return (terms or vocabulary()).fill(texts()["detailed_reasons"][refusal.guard], detail=detail)
@@ -308,7 +308,7 @@ def errors_moved(source: str, target: str) -> str:
     return f"the bad requests moved to {target} after {source} was drained: {advice}"
 
 
-def headline(service: "ServiceFields") -> str:
+def headline(service: ServiceFields) -> str:
     """How many servers of a service are in service, how many of its requests are bad, and how long they take."""
     in_service = int(service["nodes"]) - int(service["out"])
     name = f"{service['service']}: " if service["service"] else ""
@@ -339,7 +339,7 @@ def bad_shares(values: Json, share_of: str | None = None, unseen: str | None = N
         yield f"{percent(slow)} of requests were slow"
 
 
-def blind_spot(service: "ServiceFields") -> str | None:
+def blind_spot(service: ServiceFields) -> str | None:
     """Why the users of a service may have met more failures than its account has; None if they have not."""
     if service.get("counts_connections"):
         return "connections"
@@ -474,7 +474,7 @@ def _repair_verdict(data: Json) -> str:
     return f"{subject} did not help ({data['reason']}), so {then}"
 
 
-def failed_program_text(program: "FailedProgram") -> str:
+def failed_program_text(program: FailedProgram) -> str:
     """A sentence on a program of repairs that does not work, without a full stop."""
     name = {0: "program that saves evidence", 1: "repair program"}.get(
         program.step, f"program of repair step {program.step}"

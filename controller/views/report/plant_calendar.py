@@ -177,7 +177,7 @@ def _pace(plant_s: Sequence[float], ours_s: Sequence[float], index: int) -> floa
     return max(1.0, (plant_s[index + 1] - plant_s[index]) / (ours_s[index + 1] - ours_s[index]))
 
 
-def calendar_of(path: Path, journal: "Journal | None" = None) -> PlantCalendar:
+def calendar_of(path: Path, journal: Journal | None = None) -> PlantCalendar:
     """The calendar of a stored journal, and of the telemetry beside it, which continues after the last event.
 
     Args:
@@ -211,7 +211,7 @@ def calendar_of(path: Path, journal: "Journal | None" = None) -> PlantCalendar:
     return calendar
 
 
-def _start_and_end(journal: "Journal") -> "list[Entry]":
+def _start_and_end(journal: Journal) -> list[Entry]:
     """The entries that complete a daemon's stored times: a start, which names the system, and the latest ones."""
     first = list(islice(journal.entries(), 1))
     has_start = bool(first) and first[0].event.kind is EventKind.RUN_STARTED
@@ -234,7 +234,7 @@ def _plant_times(value: object) -> Iterator[float]:
 def _iso(unix_s: float | None) -> str | None:
     try:
         return None if unix_s is None else iso_time(unix_s)
-    except (OverflowError, ValueError):  # a clock without a valid time
+    except OverflowError, ValueError:  # a clock without a valid time
         return None
 
 

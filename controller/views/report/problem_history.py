@@ -52,7 +52,7 @@ class ReportedProblem:
         latest = "" if self.latest_text in ("", self.text) else f"; last reported: {self.latest_text}"
         return f"{self.text} (when it was reported){latest}"
 
-    def to_json(self) -> "ReportedProblemFields":
+    def to_json(self) -> ReportedProblemFields:
         """Return it as in `/api/report`."""
         return {
             "alert": self.alerts[0],

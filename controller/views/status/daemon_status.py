@@ -198,7 +198,7 @@ class DaemonStatus:
         """float64[N], the score of each node as users see it; NaN without evidence."""
         return np.zeros(0) if self.view is None else self.view.findings.shown_scores()
 
-    def has_same_services(self, other: "DaemonStatus") -> bool:
+    def has_same_services(self, other: DaemonStatus) -> bool:
         """Whether servers and services are as in another status, with no measurement, event or command in between."""
         return self.decided is other.decided and (self.held_by, self.undecided) == (other.held_by, other.undecided)
 

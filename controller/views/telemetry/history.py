@@ -218,7 +218,9 @@ def as_table(*histories: History) -> str:
     for at_s, values in _rows(histories):
         rows.append([histories[0].when(at_s), *("" if value is None else f"{value:.6g}" for value in values)])
     width, *widths = (max(map(len, column)) for column in zip(*rows, strict=True))
-    return "".join("  ".join([at.rjust(width), *map(str.ljust, cells, widths)]).rstrip() + "\n" for at, *cells in rows)
+    return "".join(
+        "  ".join([at.rjust(width), *map(str.ljust, cells, widths, strict=True)]).rstrip() + "\n" for at, *cells in rows
+    )
 
 
 def as_sparkline(history: History) -> str:

@@ -12,7 +12,7 @@ from copy import copy
 from functools import cache, cached_property
 from importlib.metadata import version
 from types import MappingProxyType
-from typing import Any, TypeVar
+from typing import Any
 
 import numpy as np
 from numpy.typing import NDArray
@@ -46,7 +46,6 @@ def worst_nodes(node_view: NodeView, series_max: int) -> NDArray[np.intp]:
     return np.flatnonzero(is_listed)
 
 
-_Sample = TypeVar("_Sample")
 PERSON, OTHERS = "person", "others"  # the cause of a drain, besides the policy
 
 
@@ -108,14 +107,14 @@ def _service_samples(node_view: NodeView, status: Status, config: Config, meter:
     return _Deferred(build)
 
 
-class _Deferred(Sequence[_Sample]):
+class _Deferred[Item](Sequence[Item]):
     """Samples that are built when they are first read, since most ticks have no scrape."""
 
-    def __init__(self, build: Callable[[], tuple[_Sample, ...]]) -> None:
+    def __init__(self, build: Callable[[], tuple[Item, ...]]) -> None:
         self._build = build
 
     @cached_property
-    def _samples(self) -> tuple[_Sample, ...]:
+    def _samples(self) -> tuple[Item, ...]:
         return self._build()
 
     def __getitem__(self, index: Any) -> Any:  # noqa: ANN401 - a position or a slice

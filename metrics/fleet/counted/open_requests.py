@@ -69,7 +69,9 @@ class OpenRequests(PerServerArrays):
         (busy,) = (self.backlog > started * np.minimum(ages_s[0] / length_s, 1.0)).nonzero()
         old = np.zeros(before.shape)
         if busy.size:
-            old[:, busy] = np.maximum(self.backlog[busy] - recent.within(ages_s[:, busy], Count.STARTED, busy), 0.0)
+            old[:, busy] = np.maximum(
+                self.backlog[busy] - recent.within(ages_s[:, busy].astype(np.float64), Count.STARTED, busy), 0.0
+            )
         # A single open request may be the newest one at every reading, if a load generator sends in step with them.
         old[(ages_s < length_s) & (self.backlog <= np.minimum(started, 1.0))] = 0.0
         self.late, self.overdue = old

@@ -154,7 +154,7 @@ class Detector(PerServerArrays):
         The first row has the peers' duration. The second has the server's own past duration where that is longer.
         """
         route = np.full(len(server), NO_ROUTE) if route is None else route
-        return np.exp(self._references.usual_levels(group, server, route, self._trust_as_peer(group)))
+        return np.asarray(np.exp(self._references.usual_levels(group, server, route, self._trust_as_peer(group))))
 
     def add(self, interval: Interval) -> None:
         """Take in the next interval; `resize` or `regroup` must have made room for its servers."""

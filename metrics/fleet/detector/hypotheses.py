@@ -87,12 +87,12 @@ class Hypotheses(NamedTuple):
         """bool[H], the largest fault of each symptom."""
         return np.concatenate([[True], self.symptom[1:] != self.symptom[:-1]])
 
-    def take(self, rows: Bools | Indices) -> "Hypotheses":
+    def take(self, rows: Bools | Indices) -> Hypotheses:
         """Return some of the hypotheses."""
         return Hypotheses(self.symptom[rows], *(column[rows] for column in self[1:]))
 
     @classmethod
-    def of(cls, symptoms: Iterable[Symptom]) -> "Hypotheses":
+    def of(cls, symptoms: Iterable[Symptom]) -> Hypotheses:
         """Return the hypotheses with these symptoms, in the order of `HYPOTHESES`."""
         chosen = set(symptoms)
         table = np.array([row for row in HYPOTHESES if row.symptom in chosen]).reshape(-1, len(cls._fields))
@@ -118,7 +118,7 @@ class HypothesisRows(NamedTuple):
     slowness: Indices
 
     @classmethod
-    def of(cls, hypotheses: Hypotheses) -> "HypothesisRows":
+    def of(cls, hypotheses: Hypotheses) -> HypothesisRows:
         """Classify these hypotheses."""
         symptom = hypotheses.symptom
         return cls(

@@ -67,7 +67,7 @@ class _Reference(NamedTuple):
     present_level: Floats
     past_level: Floats
 
-    def take(self, cells: slice) -> "_Reference":
+    def take(self, cells: slice) -> _Reference:
         return _Reference(self.requests[cells], self.share[:, cells], self.present_level[cells], self.past_level[cells])
 
 
@@ -120,7 +120,7 @@ class References:
         self._route_starts = np.zeros(0, np.intp)  # the first cell of each of these routes
         self._last_layout: dict[tuple[bytes, ...], _Layout] = {}  # by the arguments of `_layout`
 
-    def copy(self) -> "References":
+    def copy(self) -> References:
         """A copy with memories of its own."""
         other = copy.copy(self)
         other._memories = self._memories.copy()  # noqa: SLF001 - the same class

@@ -82,7 +82,7 @@ class OpenRequests:
     @property
     def delayed(self) -> Floats:
         """float64[N], the open requests at the latest instant that is complete; NaN if it was not observed."""
-        return self._open[-1]  # type: ignore[no-any-return] # a row of an array
+        return self._open[-1]
 
     def rearrange(self, positions: Indices) -> None:
         """Reorder the servers by their previous positions; -1 is a new server."""

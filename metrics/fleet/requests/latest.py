@@ -1,8 +1,10 @@
 """Keeps the latest requests of each server, as a sample for the questions that sums cannot answer."""
 
 import math
+from typing import Any
 
 import numpy as np
+from numpy.typing import NDArray
 
 from metrics.fleet.detector.common_failures import FAILURES
 from metrics.fleet.detector.interval import Symptom
@@ -56,7 +58,7 @@ class LatestRequests(PerServerArrays):
     def of_server(self, server: int) -> tuple[Requests, Integers]:
         """A copy of the requests of one server, the oldest first, and their symptoms."""
         rows = self._at_s[: self.count[server], server].argsort(kind="stable")
-        columns = (self._at_s, self._route, self._status, self._took_ms, self._symptoms)
+        columns: tuple[NDArray[Any], ...] = (self._at_s, self._route, self._status, self._took_ms, self._symptoms)
         at_s, route, status, took_ms, symptoms = (column[rows, server] for column in columns)
         no_clients = np.full(len(rows), UNKNOWN_CLIENT)
         return Requests(at_s, np.full(len(rows), server), route, status, took_ms, no_clients), symptoms
@@ -100,7 +102,7 @@ class LatestRequests(PerServerArrays):
             route = ALL_ROUTES  # it fails at the peers too
         if route != ALL_ROUTES:
             is_own, is_peers = (_within(rows, routes == route) for rows in (is_own, is_peers))
-        share, peers_share = (float(is_bad[rows].sum() / max(rows.sum(), 1)) for rows in (is_own, is_peers))
+        share, peers_share = (int(is_bad[rows].sum()) / max(int(rows.sum()), 1) for rows in (is_own, is_peers))
         is_good = symptoms % (1 << Symptom.LATE) == 0
         took_ms = _median(durations_ms[is_own & (is_bad if symptom is Symptom.LATE else is_good)])
         peers_ms = _median(durations_ms[is_peers & is_good])

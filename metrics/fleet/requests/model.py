@@ -277,8 +277,8 @@ def _symptoms_and_durations(requests: Requests) -> tuple[Integers, Floats]:
 
 def _sums(pair: Indices, symptom: Integers, took_ms: Floats, pairs: int) -> Floats:
     """float64[ROWS, pairs], as in `Interval.sums`."""
-    counts = np.bincount((symptom.astype(np.intp) - _GOOD) * pairs + pair, minlength=(ROWS + 1) * pairs)
-    counts = counts.reshape(ROWS + 1, pairs)
+    cells = (symptom.astype(np.intp) - _GOOD) * pairs + pair
+    counts = np.bincount(cells, minlength=(ROWS + 1) * pairs).reshape(ROWS + 1, pairs)
     is_timed = took_ms > 0.0
     sums = counts[1:].astype(np.float64)
     sums[Sum.REQUESTS] = counts.sum(axis=0)

@@ -41,7 +41,7 @@ class Standing(NamedTuple):
     tolerated_s: Floats
     has_own_clients: Bools | bool = False
 
-    def earlier(self, by_s: float) -> "Standing":
+    def earlier(self, by_s: float) -> Standing:
         """Return the state as it was `by_s` seconds ago.
 
         A server that was out of service then had no requests, so all count as active.

@@ -57,10 +57,10 @@ _NUMBER, _CALM_S, _TIME_MS, _RATE, _SLOW_MS = range(len(Period._fields))
 class Periods:
     """The periods in which a service had requests, oldest first."""
 
-    def __init__(self, periods: "list[Period] | Floats | None" = None) -> None:
+    def __init__(self, periods: list[Period] | Floats | None = None) -> None:
         self._rows = np.array([] if periods is None else periods, np.float64).reshape(-1, len(Period._fields))
 
-    def copy(self) -> "Periods":
+    def copy(self) -> Periods:
         """Return a copy that changes independently."""
         return Periods(self._rows)
 

@@ -125,7 +125,7 @@ class ServiceMemory:
         """Whether slowness was accepted as the new normal, and the old speed has not returned since."""
         return self.present.accepted_ms > 0.0
 
-    def copy(self) -> "ServiceMemory":
+    def copy(self) -> ServiceMemory:
         """Return a copy that changes independently."""
         return ServiceMemory(self.periods.copy(), replace(self.present), replace(self.rise))
 

@@ -45,7 +45,7 @@ class Past(NamedTuple):
     servers: Floats
     window_s: float
 
-    def comparable(self) -> "Past":
+    def comparable(self) -> Past:
         """Return it without the windows that had far fewer and yet far slower requests than the latest ones.
 
         No queue explains that. The requests are lighter now, as in a scan for missing pages.

@@ -125,7 +125,7 @@ class ServerChanges:
                 yield _service_of(topology, server), change
 
     def _follow(
-        self, view: NodeView, state: DurableState, server: NodeId, requests: "_LatestRequests", now_s: float
+        self, view: NodeView, state: DurableState, server: NodeId, requests: _LatestRequests, now_s: float
     ) -> Change | None:
         """Follow a server that is out of service or was, and return the change once its absence begins or ends."""
         index, servers = view.topology.index[server], view.servers

@@ -39,7 +39,7 @@ class HealthyShares(NamedTuple):
     slow: float = 0.1
 
     @classmethod
-    def of(cls, catalogue: Mapping[str, Kpi]) -> "HealthyShares":
+    def of(cls, catalogue: Mapping[str, Kpi]) -> HealthyShares:
         """The healthy limits of a fleet's KPIs; no share is above a missing one."""
         limits = (catalogue[name].alert_limit if name in catalogue else None for name in (ERROR_RATIO, SLOW_RATIO))
         return cls(*(1.0 if limit is None else limit.healthy for limit in limits))

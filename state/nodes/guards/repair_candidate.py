@@ -97,7 +97,9 @@ class RepairCandidate:
         addresses = [self.view.servers.addresses.get(node, "") for node in topology.nodes]
         repairs = {service: self.policies.of_size(service, 1).repair for service in topology.services}
         steps = tuple((service, repair.steps) for service, repair in repairs.items() if repair is not None)
-        return _reach(self.program, tuple(map(Target, topology.nodes, services, addresses)), steps).others(self.target)
+        return _reach(self.program, tuple(map(Target, topology.nodes, services, addresses, strict=True)), steps).others(
+            self.target
+        )
 
     @property
     def neighbours(self) -> list[NodeId]:

@@ -15,7 +15,7 @@ import urllib.request
 from collections.abc import Callable
 from contextlib import closing
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from controller.views.api.tokens import OWNER_FILE
 from state.journal.journal import Journal
@@ -34,10 +34,8 @@ LIVES_S = 1800.0
 NODES = 4  # of each application
 _GROUPS = {"Deployment": "apps", "StatefulSet": "apps", "Ingress": "networking.k8s.io", "PodDisruptionBudget": "policy"}
 
-_T = TypeVar("_T")
 
-
-def run_in_cluster(trial: Callable[[Cluster], _T], directory: Path) -> _T:
+def run_in_cluster[T](trial: Callable[[Cluster], T], directory: Path) -> T:
     """Call a function with a new cluster in another process, and return its result. This needs root."""
     file = directory / "trial.pickle"
     file.write_bytes(pickle.dumps(trial))
@@ -163,7 +161,7 @@ class Cluster:
             request = urllib.request.Request(url, headers={"Authorization": f"Bearer {owner['token']}"})
             with urllib.request.urlopen(request, timeout=60) as answer:
                 return json.load(answer)["data"]
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return {}
 
     def events(self) -> list[Event]:
@@ -172,11 +170,11 @@ class Cluster:
         with closing(Journal(file, read_only=True)) as journal:
             return [entry.event for entry in journal.entries()]
 
-    def until(self, reached: Callable[[], _T]) -> _T:
+    def until[T](self, reached: Callable[[], T]) -> T:
         """Wait for a condition; a failure shows the end of IACE's log."""
         log = self.plane.directory / "iace" / "log"
 
-        def after_a_pause() -> _T:  # each look costs the servers processor time
+        def after_a_pause() -> T:  # each look costs the servers processor time
             time.sleep(1.0)
             return reached()
 

@@ -94,7 +94,7 @@ class Setup(StrEnum):
     TCP = "TCP mode"  # the balancer sees no status
 
     @classmethod
-    def of_seed(cls, seed: int) -> "Setup":
+    def of_seed(cls, seed: int) -> Setup:
         """Of forty services, one has each of the unusual setups."""
         return {24: cls.PAUSED, 29: cls.OBSERVING, 33: cls.APPROVING, 34: cls.TCP}.get(seed % 40, cls.ACTING)
 
@@ -174,7 +174,7 @@ class Life:
             (episode for episode in self.episodes if episode.from_s <= at_s < episode.until_s + AFTERMATH_S), None
         )
 
-    def between(self, from_s: float, until_s: float) -> "Life":
+    def between(self, from_s: float, until_s: float) -> Life:
         """A part of this life, with the same requests."""
         episodes = tuple(episode for episode in self.episodes if episode.until_s > from_s and episode.from_s < until_s)
         return replace(self, service=replace(self.service, length_s=until_s), episodes=episodes, from_s=from_s)

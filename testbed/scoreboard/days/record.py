@@ -18,7 +18,7 @@ class PackedResults(bytes):
     """The records of a million requests in a few megabytes, with their times in whole milliseconds."""
 
     @classmethod
-    def of(cls, ended_s: Floats, took_s: Floats, has_failed: np.ndarray) -> "PackedResults":
+    def of(cls, ended_s: Floats, took_s: Floats, has_failed: np.ndarray) -> PackedResults:
         """Pack requests, which are in the order of their ends."""
         file = io.BytesIO()
         steps_ms = np.diff(np.ceil(1000.0 * ended_s), prepend=0.0).astype(np.uint32)

@@ -52,7 +52,9 @@ def reference_of(life: Life) -> Reference:
     for trouble, costs_s in trials.items():
         end_s = int(trouble.until_s + AFTERMATH_S)
         starts_s = range(int(trouble.from_s), int(trouble.until_s), CHOICE_S)
-        for part in map(slice, starts_s, [*starts_s[1:], end_s]):  # the last one has the queues that remain
+        for part in map(
+            slice, starts_s, [*starts_s[1:], end_s], strict=False
+        ):  # the last one has the queues that remain
             oracle_s[part] = min((trial_s[part] for trial_s in (unaided_s, *costs_s)), key=np.sum)
     usual = _usual(life)
     return Reference(unaided_s, oracle_s, results, servers.result().requests, usual, time.process_time() - began_s)

@@ -61,7 +61,7 @@ class SiteRun:
             if not work.reloads_s:
                 self._downtime.update(range(work.from_s, work.until_s))
 
-    def run_to_upgrade(self) -> "SiteRun":
+    def run_to_upgrade(self) -> SiteRun:
         """Govern until IACE stops for its first upgrade."""
         self._run(next((work.from_s for work in self._site.works if work.chore is Chore.UPGRADE), 0))
         return self

@@ -124,7 +124,6 @@ def score_sites(sites: Sequence[Site], product: Product, cache: Path, jobs: int)
         )
         run_folder = cache / "days" / code_digest(RUN_CODE) / name
         pool = stack.enter_context(processes_with(folder, jobs))
-        pool.submit(int).result()  # Python 3.11 hangs if a process cannot start while a large task waits for it
         # The sites take longest, so they begin first. The references fill each process that is free.
         runs = begin_cached_map(partial(_govern, product.variant, earlier), sites, run_folder, pool)
         references = dict(zip(lives, cached_map(reference_of, lives, reference_folder, pool), strict=True))

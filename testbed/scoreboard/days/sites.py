@@ -56,16 +56,16 @@ class Site(NamedTuple):
         """When the lives end."""
         return int(self.lives[0].service.length_s)
 
-    def only(self, seeds: Sequence[int]) -> "Site":
+    def only(self, seeds: Sequence[int]) -> Site:
         """The site without the services of other seeds."""
         return self._replace(lives=tuple(life for life in self.lives if life.service.seed in seeds))
 
-    def split(self, services: int) -> list["Site"]:
+    def split(self, services: int) -> list[Site]:
         """Sites with at most so many of its services each, and with the same works."""
         firsts = range(0, len(self.lives), services)
         return [self._replace(lives=self.lives[first : first + services]) for first in firsts]
 
-    def between(self, from_s: float, until_s: float) -> "Site":
+    def between(self, from_s: float, until_s: float) -> Site:
         """A part of its time."""
         works = tuple(work for work in self.works if work.until_s > from_s and work.from_s < until_s)
         return Site(tuple(life.between(from_s, until_s) for life in self.lives), works)

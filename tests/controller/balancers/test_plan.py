@@ -20,7 +20,7 @@ RETURN = Lower("a", 0.1, TRIAL, returns=True)
 def table(*values, lowered_by=None, **fields):
     """The weights of a, b and c; with `lowered_by`, IACE has changed them from 1 to 1, 15 and 15."""
     notes = (WeightNote(1, 1, 0.1, lowered_by), WeightNote(1, 15), WeightNote(1, 15)) if lowered_by else (None,) * 3
-    return WeightTable(dict(zip("abc", map(Weight, values, notes), strict=True)), 256, None, **fields)
+    return WeightTable(dict(zip("abc", map(Weight, values, notes, strict=True), strict=True)), 256, None, **fields)
 
 
 @pytest.mark.parametrize(

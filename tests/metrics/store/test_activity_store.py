@@ -35,7 +35,7 @@ def test_counts_come_back_as_they_were(store):
     written = list(CountedServers(seed=1).seconds(40))
     written[0].counts[:] = np.nan
     store.write(written)
-    assert all(map(same, written, store.read(0.0, 1e9)))
+    assert all(map(same, written, store.read(0.0, 1e9), strict=True))
     assert [activity.at_s for activity in store.read(1010.0, 1012.0)] == [1011.0, 1012.0]
 
 

@@ -55,7 +55,7 @@ class _Labels:
     def has(self, label: str) -> bool:
         return (label in self.names) != self.is_all_but
 
-    def reduced(self, names: Sequence[str], *, keep: bool) -> "_Labels":
+    def reduced(self, names: Sequence[str], *, keep: bool) -> _Labels:
         if keep:
             return _Labels(frozenset(filter(self.has, names)), is_all_but=False)
         return replace(self, names=self.names | {*names} if self.is_all_but else self.names - {*names})
@@ -69,7 +69,7 @@ class _Sum:
     bad: float = 0.0
     constant: float = 0.0
 
-    def plus(self, other: "_Sum", factor: float = 1.0) -> "_Sum":
+    def plus(self, other: _Sum, factor: float = 1.0) -> _Sum:
         return _Sum(
             self.good + factor * other.good, self.bad + factor * other.bad, self.constant + factor * other.constant
         )

@@ -19,7 +19,7 @@ class PrometheusMetrics(MetricsKind):
         """It needs no setting besides the address."""
         return True
 
-    def make_client(self, url: str, headers: Headers) -> "Prometheus":
+    def make_client(self, url: str, headers: Headers) -> Prometheus:
         """Create what sends the queries."""
         from controller.readers.prometheus.prometheus_client import Prometheus  # noqa: PLC0415 - it needs numpy
 

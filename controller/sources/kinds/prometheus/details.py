@@ -136,7 +136,7 @@ def _arranged(kind: Symptom, signal: Signal, pairs: list[tuple[NodeId, str]], by
         return Scrapes(pairs, sums, upto, np.array(bounds) * signal.unit_s, took * signal.unit_s)
     for symptom in by_key.keys() - {math.inf}:
         sums[:, int(symptom)] = np.fmax(by_key[symptom], 0.0)
-    bad, has_data = sums.sum(axis=1), np.isfinite([*by_key.values()]).any(axis=0)
+    bad, has_data = sums.sum(axis=1), np.isfinite(np.array([*by_key.values()])).any(axis=0)
     # Some counters of requests lack the failed ones.
     total = np.maximum(requests, bad) if kind is Symptom.ERRORS else np.fmax(requests, 0.0) + bad
     sums[:, Sum.REQUESTS] = np.where(has_data, total, np.nan)
