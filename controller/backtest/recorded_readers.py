@@ -164,7 +164,9 @@ class SignalReaders:
             else (statuses[-1], statuses[:-1].sum(axis=0))
         )
         requests = np.where(np.nansum(requests, axis=0) > 0.0, requests, np.nan)
-        bad_share = np.fmin(np.fmax(bad / np.where(requests > 0.0, requests, np.nan), 0.0), 1.0)
+        divisor: Floats = np.where(requests > 0.0, requests, np.nan)
+        bad_share: Floats = np.fmax(bad / divisor, 0.0)
+        bad_share = np.fmin(bad_share, 1.0)
         self._quiet_rows.check_durations(values, requests)
 
         def read(begins: Sequence[int], end: int) -> list[GaugeValues]:

@@ -230,12 +230,15 @@ def _rows(samples: Samples, columns: Integers, width: int) -> tuple[Floats, Call
     first = samples[:CADENCE_SAMPLES]
     step_s, begins_s = _cadence(first["at_s"], columns[first["series"]]), np.full(width, np.inf)
     for batch in _batches(samples):
-        np.minimum.at(begins_s, columns[batch["series"]], batch["at_s"].copy())
+        own_columns = columns[batch["series"]]
+        np.minimum.at(begins_s, own_columns, batch["at_s"].copy())
 
     def row_times(batch: Samples) -> Floats:
         if step_s is None:
             return np.asarray(batch["at_s"])
-        start_s, own_s = begins_s.min(), begins_s[columns[batch["series"]]]
+        start_s = begins_s.min()
+        own_columns = columns[batch["series"]]
+        own_s = begins_s[own_columns]
         steps = np.floor((own_s - start_s) / step_s) + np.rint((batch["at_s"] - own_s) / step_s)
         return np.asarray(np.round(start_s + steps * step_s, 3))
 
@@ -271,15 +274,17 @@ def _lose_repeats(intake: Intake, samples: Samples, cells: Integers, names: Sequ
     """
     _, first, position = np.unique(cells, return_index=True, return_inverse=True)
     earlier = samples[first[position]]
+    differs = samples["value"] != earlier["value"]
     if intake.is_local:
-        refuse_repeated_hour(samples["at_s"][samples["value"] != earlier["value"]], hints.timezone)
-    worse = samples[(samples["value"] / WORSE_TIMES > earlier["value"]) & (samples["value"] > earlier["value"])]
+        refuse_repeated_hour(samples["at_s"][differs], hints.timezone)
+    is_worse = (samples["value"] / WORSE_TIMES > earlier["value"]) & (samples["value"] > earlier["value"])
+    worse = samples[is_worse]
     for at_s, series in zip(worse["at_s"].tolist(), worse["series"].tolist(), strict=True):
         names[series].unread_s.append(at_s)
     is_same_time = samples["at_s"] == earlier["at_s"]
     if merged := int(np.count_nonzero(~is_same_time)):
         intake.notes.append(f"{merged} values came twice within one sampling interval; IACE uses the first")
-    lost = samples[is_same_time & (samples["value"] != earlier["value"])]
+    lost = samples[is_same_time & differs]
     if not len(lost):
         return 0
     example, rows = lost[np.argmin(lost["line"])], len(np.unique(lost["line"]))

@@ -65,7 +65,9 @@ def _sign_of_requests(names: Sequence[Names], samples: Samples, columns: set[str
     if not metrics or not metrics.isdisjoint(KNOWN):  # a QECS cluster has no requests
         return ""
     counts = {metric for metric in metrics if is_count_of([*REQUEST_STEMS, *ERROR_STEMS], metric)}
-    count_values = samples["value"][np.array([series.metric in counts for series in names])[samples["series"]]]
+    is_count = np.array([series.metric in counts for series in names])
+    is_of_count = is_count[samples["series"]]
+    count_values = samples["value"][is_of_count]
     if ((count_values != 0.0) & (count_values != 1.0)).any():
         return ""
     if ids := sorted(filter(_ID_COLUMN.fullmatch, columns)):
@@ -139,7 +141,8 @@ def out_of_order(samples: Samples) -> Floats:
     series, lines = samples["series"][order], samples["line"][order]
     within = series[1:] == series[:-1]
     against = min(within & (lines[1:] < lines[:-1]), within & (lines[1:] > lines[:-1]), key=np.count_nonzero)
-    return np.asarray(samples["at_s"][order[1:][against]])
+    rows = order[1:][against]
+    return np.asarray(samples["at_s"][rows])
 
 
 def refuse_repeated_hour(repeats_s: Floats, zone: str | None) -> None:

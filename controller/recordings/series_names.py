@@ -102,7 +102,9 @@ def named(intake: Intake, hints: Hints) -> tuple[list[Names], Samples]:
     if hints.totals != "keep" and (totals := _totals(items)):
         note_totals(intake, totals.values())
         is_used = np.array([index not in totals for index in range(len(items))])
-        items, samples = list(compress(items, is_used)), samples[is_used[samples["series"]]]
+        items = list(compress(items, is_used))
+        is_kept = is_used[samples["series"]]
+        samples = samples[is_kept]
         samples["series"] = (is_used.cumsum() - 1)[samples["series"]]
     for series, series.service in zip(items, _services_of(items, samples, hints.service), strict=True):
         series.node = f"{series.service}/{series.node}" if series.node and series.service else series.node

@@ -56,11 +56,11 @@ def observe(
         replaced=standing.replaced,
         restarted=standing.restarted,
     )
-    counts = Counts(
-        evidence_s=np.minimum(started_s_ago, np.maximum(at_s - standing.since_s, 0.0)) / stretch,
-        up_s=np.minimum(np.minimum(started_s_ago, up_s), np.maximum(at_s - standing.let_in_s, 0.0)),
-        **measured,
-    )
+    standing_s = np.maximum(at_s - standing.since_s, 0.0)
+    admitted_s = np.maximum(at_s - standing.let_in_s, 0.0)
+    running_s = np.minimum(started_s_ago, up_s)
+    evidence_s = np.minimum(started_s_ago, standing_s) / stretch
+    counts = Counts(evidence_s=evidence_s, up_s=np.minimum(running_s, admitted_s), **measured)
     return Observation(0, at_s, 0.0, {}, topology, fleet=Fleet(servers, counts))
 
 

@@ -120,7 +120,9 @@ def _compare_windows(
     excess = np.where(usable[0], by_window[0], np.nan)
     decisive = np.zeros(len(group), np.intp)  # the index of the window that each node's result is from
     for number in range(1, len(counts.windows_s)):
-        in_window = np.minimum(by_window[number], np.maximum(longer_max[number - 1], np.fmax(excess, NEGLIGIBLE)))
+        so_far = np.fmax(excess, NEGLIGIBLE)
+        limit = np.maximum(longer_max[number - 1], so_far)
+        in_window = np.minimum(by_window[number], limit)
         # For a healthy node the longest window is reported, because it has the most requests.
         decides = usable[number] & ~((in_window < excess) & (excess > NEGLIGIBLE))
         np.copyto(excess, in_window, where=decides)

@@ -41,4 +41,5 @@ def accumulated(scores: Floats, nats: Floats, most: float) -> Floats:
 
 def limit_nats(attempts: ArrayLike, nats: ArrayLike = NATS_MIN) -> Floats:
     """The evidence that any of so many attempts needs, where a single one needs `nats` (Bonferroni's bound)."""
-    return np.asarray(np.add(nats, np.log(np.asarray(attempts))))
+    attempts_nats = np.log(np.asarray(attempts))
+    return np.asarray(np.add(nats, attempts_nats))

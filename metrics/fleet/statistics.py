@@ -36,7 +36,8 @@ def group_quantile(values: Floats, group: NDArray[np.integer], share: float) -> 
     value_count = np.bincount(group[~np.isnan(values)], minlength=len(sizes))
     ordered = values[np.lexsort((values, group))]  # unknown ones come last in each group
     at = sizes.cumsum() - sizes + (share * np.maximum(value_count - 1, 0)).astype(np.intp)
-    return np.asarray(np.where(value_count > 0, ordered[at], np.nan), np.float64)
+    quantiles = np.where(value_count > 0, ordered[at], np.nan)
+    return np.asarray(quantiles, np.float64)
 
 
 def group_median(values: Floats, group: NDArray[np.integer]) -> Floats:

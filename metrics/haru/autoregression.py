@@ -196,7 +196,8 @@ class HarmonicAutoregression(Persistent):
         A forecast never expects a series to move further than it has within `horizon` ticks.
         """
         value, horizon = self.history[:, 0].T.copy(), min(horizon, WINDOW_TICKS - 1)
-        furthest = np.fmax.reduce(np.abs(value[:, horizon:] - value[:, :-horizon]), axis=1, initial=0.0)
+        moves = value[:, horizon:] - value[:, :-horizon]
+        furthest = np.fmax.reduce(np.abs(moves), axis=1, initial=0.0)
         furthest *= 1.0 + 1e-9  # for rounding errors
         return value[:, -1] - furthest, value[:, -1] + furthest
 

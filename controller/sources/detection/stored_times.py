@@ -35,7 +35,8 @@ def _readings(row: Row, topology: Topology, step_s: float) -> Iterator[Reading]:
     services, service_of = np.unique([_service_of(server, topology) for server in row.servers], return_inverse=True)
     for ticks in reversed(np.array_split(np.arange(len(times)), max(1, round(len(times) / step_s)))):
         length_s = max(float(times[ticks, 1].sum()), 1.0)
-        sums = np.asarray(np.nansum(counts[:, :, ticks[0] : ticks[-1] + 1], axis=2, dtype=np.float64))
+        of_ticks = counts[:, :, ticks[0] : ticks[-1] + 1]
+        sums = np.asarray(np.nansum(of_ticks, axis=2, dtype=np.float64))
         answered, took_ms = sums[[Count.ANSWERED, Count.TOOK_MS]]
         # The sum of a quick server can be 0 by rounding, which shows no response time.
         time_ms = took_ms / np.where((answered > 0.0) & (took_ms > 0.0), answered, np.nan)

@@ -86,7 +86,8 @@ class Restarts(Queried):
         rows = iter(answers)
         if self.starts is not None:
             # If a node's clock is ahead, its start lies in the future, and it has no evidence until then.
-            evidence_s = np.fmin(evidence_s, np.maximum(times_s[:, None] - next(rows), 0.0))
+            passed_s = np.maximum(times_s[:, None] - next(rows), 0.0)
+            evidence_s = np.fmin(evidence_s, passed_s)
         if self.counter is not None:
             for unbroken_s, resets in zip((0.0, *windows_s), rows, strict=False):
                 evidence_s = np.where(resets > 0, np.minimum(evidence_s, unbroken_s), evidence_s)

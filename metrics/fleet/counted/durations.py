@@ -29,7 +29,9 @@ STEADY_S, QUICK_SECOND_S = 20.0, 10.0  # slow seconds that no single client caus
 
 def alike_up_to_ms(usual_ms: PerNode, times: PerNode = SLOWER_TIMES, tolerated_ms: PerNode = 0.0) -> Floats:
     """A multiple of the usual duration, or more if counters could not show that difference, or if it is tolerated."""
-    return np.asarray(np.maximum(times * usual_ms, usual_ms + np.maximum(tolerated_ms, RESOLUTION_MS)))
+    margin_ms = np.maximum(tolerated_ms, RESOLUTION_MS)
+    limit_ms = np.maximum(times * usual_ms, usual_ms + margin_ms)
+    return np.asarray(limit_ms)
 
 
 class Means(NamedTuple):
@@ -165,8 +167,10 @@ class Durations(PerServerArrays):
         step, part = clipped(level - mean, -step_max, step_max), seconds / (known_s + seconds + TINY)
         # Once the usual level is known, only the quicker means show the spread, as the slower ones may be a fault.
         spread = np.where(known_s > 0.0, 2.0 * np.minimum(step, 0.0) ** 2, 0.0)
+        rise_max = np.where(known_s > LEARN_S, np.log(SLOWER_TIMES), np.inf)
+        step = np.minimum(step, rise_max)
         self._past += [
-            part * np.minimum(step, np.where(known_s > LEARN_S, np.log(SLOWER_TIMES), np.inf)),
+            part * step,
             part * (spread - variance),
             seconds,
         ]

@@ -44,12 +44,14 @@ class Proof(NamedTuple):
 
 def excess_of_fault(surplus: PerNode, worse_by: PerNode) -> Floats:
     """The excess of a proven fault whose share of bad requests is `surplus` above the peers'; 1 is critical."""
-    return np.asarray(np.fmax(surplus / worse_by, PROVEN_MIN))
+    excess = np.fmax(surplus / worse_by, PROVEN_MIN)
+    return np.asarray(excess)
 
 
 def limited_excess(excess: PerNode, bad: PerNode, bad_min: PerNode) -> Floats:
     """Limit the excess of a proven fault, so that it is only critical with `bad_min` bad requests."""
-    return np.asarray(np.minimum(excess, (bad + 0.5) / bad_min))
+    limited = np.minimum(excess, (bad + 0.5) / bad_min)
+    return np.asarray(limited)
 
 
 def proven_faults(counts: RequestCounts, proofs: Mapping[int, Proof]) -> ProvenFaults | None:

@@ -57,4 +57,6 @@ class Stops(PerServerArrays):
         times = np.fmax(self._count / (PEERS_TIMES * peers_count + WEIGHT_MIN), 1.0)
         # When all servers begin to stop, the first stops may hit the same one by chance, most easily one of a few.
         servers = np.maximum(np.bincount(group, is_serving)[group], 1.0)
-        return np.asarray(np.minimum(np.log(np.minimum(times, servers**2)), REQUEST_NATS_MAX))
+        odds = np.minimum(times, servers**2)
+        nats = np.minimum(np.log(odds), REQUEST_NATS_MAX)
+        return np.asarray(nats)

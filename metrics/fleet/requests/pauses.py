@@ -80,7 +80,8 @@ class Pauses(PerServerArrays):
         for server in indices_of(np.bincount(requests.server[is_refused])).tolist():
             rows = by_server.rows(server)
             numbers = np.arange(1, len(rows) + 1)
-            in_a_row = numbers - np.maximum.accumulate(np.where(is_refused[rows], -earlier[server], numbers))
+            run_starts_at = np.where(is_refused[rows], -earlier[server], numbers)
+            in_a_row = numbers - np.maximum.accumulate(run_starts_at)
             self._refused[server] = in_a_row[-1]
             longest[server] = in_a_row.max()
             s_ago[server] = to_s - requests.at_s[rows[in_a_row.argmax()]]
@@ -129,7 +130,10 @@ def _missed_since(requests: Requests, servers: Indices, from_s: Floats, until_s:
         keys = np.sort(group[requests.server[rows]] * end + rows)
         return keys.searchsorted(group[servers] * end + end) - keys.searchsorted(group[servers] * end + first)
 
-    return np.asarray(count_later(np.arange(end)) / np.maximum(count_later(last_rows[last_rows >= 0]), 1))
+    later = count_later(np.arange(end))
+    later_last = count_later(last_rows[last_rows >= 0])
+    share = later / np.maximum(later_last, 1)
+    return np.asarray(share)
 
 
 def _oldest_in_stop(gap_s: float, after_s: Floats, took_s: Floats, is_late: Bools) -> int | None:

@@ -103,7 +103,9 @@ class Guesses(NamedTuple):
     def cost_s(self, took_s: PerNode) -> Floats:
         """Return the cost of a mean wait. Ever more users give up as it nears their patience."""
         giving_up = np.square(2.0 * took_s / self.patience_s)  # many wait twice as long as the mean
-        return np.asarray(np.minimum(took_s * (1.0 + giving_up), 2.0 * self.patience_s))
+        cost_s = took_s * (1.0 + giving_up)
+        cost_s = np.minimum(cost_s, 2.0 * self.patience_s)
+        return np.asarray(cost_s)
 
     def least_capacity(self, doubt: float) -> float:
         """Return the capacity that the server has at least, except with the probability `doubt`."""

@@ -203,12 +203,15 @@ class _LatestRequests:
         self._means: Floats | None = None
         if activity is not None:
             counts = columns_of(activity.counts, activity.servers, topology.nodes)
-            self.answers = np.fmax(np.fmax(counts[Count.ENDED] - counts[Count.ERRORS], counts[Count.ANSWERED]), 0.0)
+            without_error = counts[Count.ENDED] - counts[Count.ERRORS]
+            answers = np.fmax(without_error, counts[Count.ANSWERED])
+            self.answers = np.fmax(answers, 0.0)
             self.refused = np.fmax(counts[Count.NOT_CONNECTED], 0.0) * (self.answers == 0.0)
             if (up_s := view.findings.counts.up_s) is not None and view.servers.unavailable:
                 # Some logs have only a quick 502 for a refusal. The detector takes several in a row for a start.
                 refuses = view.among(view.servers.unavailable) & (up_s <= activity.length_s)
-                self.refused = np.where(refuses, np.fmax(counts[Count.ERRORS], 0.0), self.refused)
+                errors = np.fmax(counts[Count.ERRORS], 0.0)
+                self.refused = np.where(refuses, errors, self.refused)
                 self.answers = np.where(refuses, 0.0, self.answers)
 
     def mean_answers(self, server: int) -> float:

@@ -178,7 +178,8 @@ class QuietServices:
             if query.window < len(self._windows_s) - 1:
                 continue
             total = np.fmax(answers[at - query.number + query.window], 0.0)
-            selected = np.fmin(np.fmax(answers[at], 0.0), total)
+            selected = np.fmax(answers[at], 0.0)
+            selected = np.fmin(selected, total)
             bad = total - selected if isinstance(signal, Slow) else selected
             yield Estimate(signal, bad, total, self._windows_s[query.window])
 
