@@ -241,6 +241,8 @@ def _yaml_errors() -> Iterator[None]:
         raise
     except yaml.MarkedYAMLError as error:
         line = error.problem_mark.line + 1 if error.problem_mark else 1
+        if "nesting depth" in (error.problem or ""):  # the scanner looks ahead, and reaches its own limit first
+            raise LimitError(f"line {line}: {_TOO_DEEP}") from error
         raise DocumentError(f"line {line} is not valid YAML ({error.problem})") from error
     except (yaml.YAMLError, UnicodeError) as error:
         raise DocumentError("it is not valid YAML (it has characters that are not text)") from error

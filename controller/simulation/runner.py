@@ -87,6 +87,8 @@ def run(schedule: Schedule, report_hours: Callable[[float], None] = lambda _hour
         invariant = getattr(error, "invariant", "no_unexpected_error")  # of the simulation's checks or the controller's
         detail = getattr(error, "detail", f"{type(error).__name__}: {error}")
         violation = Violation(invariant, detail, simulation.clock.now_s)
+    finally:
+        simulation.journal.close()
     return Outcome(
         schedule=schedule,
         violation=violation,
@@ -111,12 +113,12 @@ class _Simulation:
         self.clock.on_advance = network.advance_to
         self.oracle = oracle = Oracle(self.clock, core, self._policy, key_prefix=KEY_PREFIX, tick_s=schedule.tick_s)
         core.on_effect = oracle.plant.executed
-        journal = SimulatedJournal(self.faults)
-        journal.on_synced = self._synced
+        self.journal = SimulatedJournal(self.faults)
+        self.journal.on_synced = self._synced
         self._site = Site(
             clock=self.clock,
             faults=self.faults,
-            journal=journal,
+            journal=self.journal,
             oracle=oracle,
             link=lambda: Link(core, network, self.faults, self.clock, oracle),
             assessor=assessor,
