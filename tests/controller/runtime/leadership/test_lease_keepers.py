@@ -19,6 +19,7 @@ from qecs import routes
 from testbed.real.balancer_stages import STAGES
 from testbed.real.haproxy_server import HAProxyServer
 from testbed.real.kubernetes_stage import KubernetesStage
+from testbed.real.waiting import until
 
 DEADLINE_S = 30.0
 TTL_S = 3600.0  # longer than any test
@@ -189,7 +190,8 @@ def test_a_lease_is_renewed_while_one_of_several_balancers_is_away(tmp_path, mon
         with pytest.raises(PlantHeldError):
             HAProxyLeaseKeeper(sockets, "shop").hold(RUN, DEADLINE_S)
         other.start()
-        holder.hold(DAEMON, DEADLINE_S)
+        # A probe in the background notices that it is back.
+        until(lambda: holder.hold(DAEMON, DEADLINE_S) or not holder._fan_out.errors)
         with pytest.raises(PlantHeldError):
             HAProxyLeaseKeeper([other.socket], "shop").hold(RUN, DEADLINE_S)
         for balancer in (first, other):
