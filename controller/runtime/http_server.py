@@ -1,7 +1,7 @@
 """Runs waitress with a stricter request parser and with errors in JSON.
 
 waitress accepts a request with both Content-Length and Transfer-Encoding, and one of HTTP/1.0 without Host. Both are
-refused here, while the raw headers are still available: waitress removes both headers of the first kind. Requests
+refused here, in the parser, since waitress removes the two framing headers before an application sees them. Requests
 that waitress itself refuses (a body or header that is too large, an invalid request line) are answered in JSON too.
 """
 
