@@ -27,7 +27,8 @@ def main() -> None:
     chart = folder / "chart.tgz"
     _output("git", "archive", "--prefix=iace/", f"--output={chart}", f"{release}:deploy/helm")
     setups = dict(_setups(release))
-    config_map = yaml.safe_load(_output("helm", "template", str(chart), "--show-only=templates/config.yaml"))
+    values = "--set=ingress.namespace=edge"  # the chart requires the gateway's namespace
+    config_map = yaml.safe_load(_output("helm", "template", str(chart), values, "--show-only=templates/config.yaml"))
     setups["deploy/helm"] = config_map["data"]["iace.toml"]
     (folder / "setups.json").write_text(json.dumps(setups, indent=1) + "\n", encoding="utf-8")
 

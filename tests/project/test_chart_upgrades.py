@@ -1,4 +1,4 @@
-"""`helm upgrade` from the last release keeps IACE's settings and rights, or stops with the values to add."""
+"""`helm upgrade` from an earlier release keeps IACE's settings and rights, or stops with the values to add."""
 
 import subprocess
 import tomllib
@@ -9,10 +9,11 @@ import yaml
 from controller.balancers.kubernetes.route_rules import KINDS
 from testbed.real.control_plane import GROUP, shared_plane
 from testbed.real.real_servers import binary
-from testbed.repository import RELEASED, ROOT
+from testbed.repository import DATA, RELEASED, ROOT
 
 CHART = ROOT / "deploy" / "helm"
-RELEASED_CHART = RELEASED / "90002b9a" / "chart.tgz"
+(LAST_CHART,) = RELEASED.glob("*/chart.tgz")
+CHART_2_5 = DATA / "chart-90002b9a.tgz"  # has the defaults that templates/_upgrades.tpl stops at
 FURTHER_LISTS = {*KINDS, "deployments"} - {"ingresses"}
 UPGRADE_STEP = r"(?s)prometheus: http.*selector: app.*defaults: gateway"
 
@@ -63,22 +64,23 @@ def values_in(refusal, tmp_path):
         "namespace=shop,prometheus=http://p,defaults=gateway,evict=true",
     ],
 )
-def test_values_keep_their_meaning(helm, values):
+@pytest.mark.parametrize("installed", [CHART_2_5, LAST_CHART], ids=["2.5", "last"])
+def test_values_keep_their_meaning(helm, values, installed):
     """Helm needs no access to the installed release, as in a dry run."""
-    expected = effects(helm("template", "iace", RELEASED_CHART, f"--set={values}"))
+    expected = effects(helm("template", "iace", installed, f"--set={values}"))
     assert effects(helm("template", "iace", CHART, "--is-upgrade", f"--set={values}")) == expected
 
 
 @pytest.mark.parametrize("is_copied", [False, True])
 def test_former_defaults_stop_with_the_values_to_add(helm, tmp_path, is_copied):
     """That also holds with a copy of the release's whole values file. With those values, settings and rights stay."""
-    (tmp_path / "values.yaml").write_text(helm("show", "values", RELEASED_CHART) if is_copied else "")
+    (tmp_path / "values.yaml").write_text(helm("show", "values", CHART_2_5) if is_copied else "")
     upgrade = ["template", "iace", CHART, "--is-upgrade", "--values", tmp_path / "values.yaml"]
     for name, value in (("ingress.namespace", "edge"), ("evict", "true")):
         with pytest.raises(RuntimeError, match=f"--set {name}="):
             helm(*upgrade)
         upgrade.append(f"--set={name}={value}")
-    assert effects(helm(*upgrade)) == effects(helm("template", "iace", RELEASED_CHART, "--set=ingress.namespace=edge"))
+    assert effects(helm(*upgrade)) == effects(helm("template", "iace", CHART_2_5, "--set=ingress.namespace=edge"))
 
 
 @pytest.mark.parametrize("values", ["namespace=shop,evict=true", "ingress.namespace=edge,evict=true"])
@@ -86,7 +88,7 @@ def test_defaults_for_prometheus_stop_with_the_values_to_add(helm, tmp_path, val
     """Those values give the settings that the release has."""
     with pytest.raises(RuntimeError, match=UPGRADE_STEP) as refusal:
         helm("template", "iace", CHART, f"--set={values},defaults=prometheus")
-    expected, _ = effects(helm("template", "iace", RELEASED_CHART, f"--set={values},defaults=prometheus"))
+    expected, _ = effects(helm("template", "iace", CHART_2_5, f"--set={values},defaults=prometheus"))
     assert effects(helm("template", "iace", CHART, f"--set={values}", values_in(refusal, tmp_path)))[0] == expected
 
 
@@ -110,12 +112,14 @@ def release(helm, request):
 @pytest.mark.process
 @pytest.mark.proof
 @pytest.mark.xdist_group(GROUP)
-@pytest.mark.parametrize("release", ["rights"], indirect=True)
-def test_an_upgrade_keeps_what_the_installed_release_has(release):
+@pytest.mark.parametrize(
+    ("release", "installed"), [("rights", CHART_2_5), ("last", LAST_CHART)], indirect=["release"], ids=["2.5", "last"]
+)
+def test_an_upgrade_keeps_what_the_installed_release_has(release, installed):
     """That holds for further upgrades too. The right to evict is granted only on request."""
     name, after = release
     values = f"--set=namespace={name},ingress.namespace={name},isolate=label"
-    settings, rights = after("install", RELEASED_CHART, values, "--set=evict=false")
+    settings, rights = after("install", installed, values, "--set=evict=false")
     for options in ("--reuse-values", values, values):
         assert after("upgrade", CHART, options) == (settings, rights)
     eviction = (name, "pods/eviction", "create")
@@ -132,7 +136,7 @@ def test_an_upgrade_stops_if_the_release_evicts_by_default(release):
     """Once the owner has chosen, further upgrades do not stop."""
     name, after = release
     values = f"--set=namespace={name},ingress.namespace={name}"
-    before = after("install", RELEASED_CHART, values)
+    before = after("install", CHART_2_5, values)
     for options in ("--reuse-values", values):
         with pytest.raises(RuntimeError, match="evict=true"):
             after("upgrade", CHART, options)
@@ -154,7 +158,7 @@ def test_an_upgrade_stops_if_only_the_installed_release_names_prometheus(release
     """With the values that it asks for, the settings stay. Further upgrades do not stop."""
     name, after = release
     values = f"--set=namespace={name},ingress.namespace={name},evict=true"
-    settings, rights = after("install", RELEASED_CHART, values, "--set=defaults=prometheus")
+    settings, rights = after("install", CHART_2_5, values, "--set=defaults=prometheus")
     with pytest.raises(RuntimeError, match=UPGRADE_STEP) as refusal:
         after("upgrade", CHART, values)
     step = values_in(refusal, tmp_path)

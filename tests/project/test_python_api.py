@@ -17,18 +17,7 @@ from testbed.repository import RELEASED, ROOT
 RELEASES = sorted(path.parent.name for path in RELEASED.glob("*/data.tar.gz"))
 ((LAST_RELEASE, SIGNATURES),) = json.loads(FILE.read_text(encoding="utf-8")).items()
 # What the changelog announces as removed since the last release; "()" is the call with all released arguments.
-REMOVED = {
-    "metrics.haru.plant_model.Contradiction": {"said", "seen"},
-    "metrics.haru.tuning.TuningPolicy": {
-        "()",
-        "reach",
-        "reach_violating",
-        "points",
-        "gain_min",
-        "gain_floor",
-        "effort_budget",
-    },
-}
+REMOVED = {}
 PYTHON_SECTION = (ROOT / "docs" / "api.md").read_text(encoding="utf-8").partition("\n## Python\n")[2]
 
 

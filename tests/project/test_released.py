@@ -52,6 +52,7 @@ RELEASES = (
     "bcb7b26a",
     "86561589",
     "90002b9a",
+    "09ab010d",
 )
 NGINX, HAPROXY = "75d583df/nginx", "75d583df/haproxy"  # that release has a folder for each balancer
 REPAIRS, CLUSTER = "471ceaa2/haproxy", "471ceaa2/qecs"
@@ -62,6 +63,7 @@ DRIFT = "bcb7b26a/drift"
 RELAPSES, UPGRADED = "86561589/haproxy", "86561589/upgraded"
 SEARCH, OVERDRAFT = "86561589/search", "86561589/failed"
 PROBLEMS, UNDONE = "90002b9a/haproxy", "90002b9a/cluster"
+OWN_KPIS, THEFT, OUTAGE = "09ab010d/own", "09ab010d/ledger", "09ab010d/haproxy"
 DAEMONS = {
     "6d8effc": "6d8effc/govern-data",
     **{release: f"{release}/fleet-data" for release in RELEASES[1:4]},
@@ -79,6 +81,9 @@ DAEMONS = {
     OVERDRAFT: f"{OVERDRAFT}/failed-data",
     PROBLEMS: f"{PROBLEMS}/haproxy-data",
     UNDONE: f"{UNDONE}/cluster-data",
+    OWN_KPIS: f"{OWN_KPIS}/own-data",
+    THEFT: f"{THEFT}/ledger-data",
+    OUTAGE: f"{OUTAGE}/haproxy-data",
 }
 DRAINED, LOWERED = "web/127.0.0.1:38757", "pair/127.0.0.1:39787"  # at that nginx
 
@@ -161,6 +166,9 @@ def test_the_samples_have_no_paths_of_a_workplace(stored, release):
         (f"{DAEMONS[OVERDRAFT]}/govern", 6, "e874fd76dd943ede1b15434d962fa5e3a1be7154bda64278783761e709dcca20"),
         (f"{DAEMONS[PROBLEMS]}/govern", 100, "acf8ce07cef7fec32903f6fef6810ee9db9cdd35895663f00628166d55f42327"),
         (f"{DAEMONS[UNDONE]}/govern", 79, "ace1c090c23fdf7dd8461c4f40331aae4796d6178d7d201588ca31e1353ca771"),
+        (f"{DAEMONS[OWN_KPIS]}/govern", 78, "7a530e7cbf902c0d5a06e7469028958f91327830a4635f35d0225d08a780ca70"),
+        (f"{DAEMONS[THEFT]}/govern", 6, "3a37d2670caae6d38b1b01cc0bc9b4c520e5750da60436367a02d40bbcbcce4e"),
+        (f"{DAEMONS[OUTAGE]}/govern", 18, "783766e679e1d2f858abe0eaee5f690364036389d6db373d1dce17ac63d5c788"),
     ],
 )
 def test_a_journal_is_whole(stored, journal, events, tip):
@@ -231,6 +239,10 @@ def test_a_daemon_goes_on_with_what_its_operators_had_decided(stored):
         (f"{DAEMONS[SEARCH]}/govern", "gas", 547, None),
         (f"{DAEMONS[PROBLEMS]}/govern", "error_ratio", 539, None),
         (f"{DAEMONS[UNDONE]}/govern", "gas", 1068, None),
+        (f"{DAEMONS[OWN_KPIS]}/govern", "wait_ms", 1932, 22.044),
+        (f"{DAEMONS[OWN_KPIS]}/govern", "hit_share", 1932, 0.898),
+        (f"{DAEMONS[THEFT]}/govern", "gas", 293, None),
+        (f"{DAEMONS[OUTAGE]}/govern", "error_ratio", 335, None),
     ],
 )
 def test_telemetry_is_whole(stored, store, kpi, count, first):
@@ -262,7 +274,7 @@ def test_waiting_points_reach_influxdb(stored):
     assert len(sent) == 304
 
 
-@pytest.mark.parametrize("release", [*RELEASES[:4], NGINX, REPAIRS, COOKIES, STAGES, RELAPSES, PROBLEMS])
+@pytest.mark.parametrize("release", [*RELEASES[:4], NGINX, REPAIRS, COOKIES, STAGES, RELAPSES, PROBLEMS, OUTAGE])
 def test_a_token_is_still_an_operators(stored, release):
     """Tokens remain valid after an upgrade."""
     token = (stored / release / "ops.token").read_text(encoding="utf-8").strip()
@@ -528,7 +540,10 @@ def test_a_daemon_knows_the_relapses_of_a_drained_server(stored):
     assert not upgraded.nodes["web/web3"].flapping
 
 
-@pytest.mark.parametrize(("release", "at"), [(RELAPSES, "2027-01-04T12:48:17Z"), (PROBLEMS, "2027-01-05T11:07:11Z")])
+@pytest.mark.parametrize(
+    ("release", "at"),
+    [(RELAPSES, "2027-01-04T12:48:17Z"), (PROBLEMS, "2027-01-05T11:07:11Z"), (OUTAGE, "2027-01-08T14:24:47Z")],
+)
 def test_an_incident_of_a_later_format_is_explained_and_saved(stored, release, at, capsys, tmp_path):
     """It needs no servers.db."""
     data_dir, file = stored / DAEMONS[release], tmp_path / "incident.json"
@@ -540,7 +555,9 @@ def test_an_incident_of_a_later_format_is_explained_and_saved(stored, release, a
     assert read_incident(file).server == "web/web3"
 
 
-@pytest.mark.parametrize(("release", "count"), [(RELAPSES, 3), (SEARCH, 2), (PROBLEMS, 2), (UNDONE, 1)])
+@pytest.mark.parametrize(
+    ("release", "count"), [(RELAPSES, 3), (SEARCH, 2), (PROBLEMS, 2), (UNDONE, 1), (OWN_KPIS, 6), (OUTAGE, 3)]
+)
 def test_proposals_about_servers_and_searched_parameters_are_proven(stored, release, count):
     """The daemon's journal proves each of them, and the published schema accepts it."""
     data_dir = stored / DAEMONS[release]

@@ -2,6 +2,7 @@
 
 The settings choose the evidence and the policy as they do in the daemon. The balancer, the servers and the repair
 programs are simulated, and Prometheus is the test's own, so nothing connects to an address in a configuration.
+A setup for a system with its own KPIs has no servers to drain, so a real daemon governs a stand-in for that system.
 """
 
 import json
@@ -9,6 +10,7 @@ import shlex
 import tomllib
 from contextlib import ExitStack, closing
 from functools import partial
+from http.server import BaseHTTPRequestHandler
 
 import numpy as np
 import pytest
@@ -28,6 +30,8 @@ from state.governor_inputs import ProgramEnded
 from state.machine.event import EventKind
 from state.nodes.guards.guards import Guard
 from testbed.real.real_servers import need
+from testbed.real.served import ServedHttp
+from testbed.real.waiting import until
 from testbed.real.writable_prometheus import WritablePrometheus
 from testbed.repository import RELEASED
 from testbed.simulated.governed_queues import BY_COUNTERS, GovernedQueues
@@ -47,6 +51,7 @@ SIGNALS = {
 }
 PODS = {"kind": "kubernetes", "services": "labelled", "isolate": "replace"}
 BAD = "web1"
+OWN_SYSTEMS = {text: place for text, place in PLACES.items() if place.startswith("docs/qecs/own-system.md")}
 
 
 def merged(tables, over):
@@ -58,7 +63,7 @@ def settings_of(text):
     """The settings of a command or a file. An excerpt gets what its page takes for granted."""
     if text.startswith("iace "):
         return overrides(cli._parser().parse_args(shlex.split(text)[1:]))
-    settings = tomllib.loads(text.replace("gateway:*", "gateway:edge"))  # the changelog's step
+    settings = tomllib.loads(text)
     if "plant" in settings:
         return settings
     fleet = settings.get("fleet", {})
@@ -177,6 +182,8 @@ def isolated_in_cluster(config):
 
 def cases():
     for text, place in PLACES.items():
+        if text in OWN_SYSTEMS:
+            continue
         yield pytest.param(text, 0.7, id=place)
         if has_only_error_counters(text):
             yield pytest.param(text, 1.0, id=f"{place}-only-errors")
@@ -200,3 +207,53 @@ def test_a_released_setup_acts_on_a_plain_fault(govern, text, failing):
     if config.repair.command:
         program = stage.until(EventKind.REPAIR_PROGRAM_INTENDED, 30).data
         assert (program["node"], program["program"]) == (BAD, config.repair.command[0])
+
+
+class OwnSystem(ServedHttp):
+    """Publishes `kpis` and `parameters`. Each measurement is a second, and `ticks` counts them."""
+
+    def __init__(self, kpis, parameters):
+        self.kpis = kpis
+        self.ticks = 0
+        system = self
+
+        class Handler(BaseHTTPRequestHandler):
+            def do_GET(self):
+                system.ticks += self.path == "/field/curvature_metrics"
+                answers = {
+                    "/field/curvature_metrics": {"timestamp": system.ticks, **system.kpis},
+                    "/system/status": {},
+                    "/parameters": {"parameters": parameters},
+                }
+                body = json.dumps(answers.get(self.path, {})).encode()
+                self.send_response(200 if self.path in answers else 404)
+                self.send_header("Content-Type", "application/json")
+                self.send_header("Content-Length", str(len(body)))
+                self.end_headers()
+                self.wfile.write(body)
+
+        super().__init__(Handler)
+
+
+@pytest.mark.parametrize("text", OWN_SYSTEMS, ids=OWN_SYSTEMS.values())
+def test_a_released_setup_for_an_own_system_proposes_a_search(text, start_iace, tmp_path):
+    """Once a declared KPI breaks its limit, the daemon asks for approval to search the declared parameters."""
+    settings = tomllib.loads(text)
+    kpis = {name: kpi["healthy"] / 2 for name, kpi in settings["kpi"].items()}
+    parameters = {name: limits["min"] for name, limits in settings["parameters"].items()}
+    (tmp_path / "iace.toml").write_text(text)
+
+    def searches():
+        assert daemon.poll() is None, (tmp_path / "stderr").read_text()
+        proposals = [json.loads(file.read_text()) for file in tmp_path.glob("data/govern/proposals/*.json")]
+        return [proposal for proposal in proposals if proposal["carried_out_by"] == "trial"]
+
+    with OwnSystem(kpis, parameters) as system:
+        options = ("--url", system.url, "--interval", 0.05, "--data-dir", "data")
+        daemon = start_iace(
+            "govern", *options, cwd=tmp_path, env={"IACE_API__PORT": "0", "IACE_SCHEDULE__REPORT_S": "1"}
+        )
+        until(lambda: system.ticks > 150 or searches())
+        assert searches() == []
+        kpis[next(iter(kpis))] *= 4
+        assert until(searches)[0]["change"]["parameters"].keys() == parameters.keys()
