@@ -36,6 +36,7 @@ COMMANDS = {
         *("isolate", "restore", "repair", "exempt", "pause", "resume", "step-down", "reload", "safe-mode", "approve"),
         *("deploy-started", "deploy-ended"),
     ),
+    "ledger": ("ledger",),
     "report": ("report",),
     "improvements": ("proposals",),
     "records": ("history", "journal", "diagram", "influxdb"),

@@ -77,6 +77,11 @@ class ClearSafeMode(Command):
 
 
 @dataclass(frozen=True, slots=True)
+class AcceptLedger(Command):
+    """End the findings of the ledger's audit, and take the ledger as it is."""
+
+
+@dataclass(frozen=True, slots=True)
 class Isolate(Command):
     """Isolate `node` for `for_s` plant seconds, or for the policy's own duration."""
 
@@ -143,6 +148,7 @@ NAMES: Mapping[type, str] = {
     EndDeployment: "deploy end",
     Approve: "approve",
     ClearSafeMode: "safe-mode clear",
+    AcceptLedger: "ledger accept",
     Isolate: "isolate",
     Restore: "restore",
     Repair: "repair",

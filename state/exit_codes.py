@@ -5,7 +5,7 @@ in the order of `PRECEDENCE`: a bug precedes a failed store, which precedes a br
 to the findings about the governed system itself, and the lack of a verdict.
 """
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from enum import IntEnum, StrEnum
 from typing import NamedTuple
@@ -24,6 +24,7 @@ class CheckStatus(StrEnum):
     FAILED = "failed"
 
 
+TAKEN_ON_TRUST = "taken_on_trust"  # in the evidence of a check: what it has assumed, as a list of texts
 NO_RESULT = (CheckStatus.SKIPPED, CheckStatus.INCONCLUSIVE, CheckStatus.ERROR)
 
 
@@ -233,6 +234,7 @@ class Facts:
         likely_cause: what explains a cluster's bad KPIs at the end; "" if nothing does.
         bad_in_service: the other confirmed bad nodes and clusters that still serve, as in a dry run.
         alarm: the alarm that the cluster itself raises at the end, in words; "" without one.
+        success: what exit code 0 means, for a run that has left out phases; "" for the usual one.
     """
 
     phases: tuple[PhaseResult, ...] = ()
@@ -246,6 +248,7 @@ class Facts:
     likely_cause: str = ""
     bad_in_service: tuple[str, ...] = ()
     alarm: str = ""
+    success: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -300,11 +303,17 @@ def decide(facts: Facts) -> Outcome:
     if not causes:
         has_skipped = any(result.verdict is PhaseVerdict.SKIPPED for result in facts.phases)
         phases = "no phase failed" if has_skipped else "every phase passed"
-        return Outcome(ExitCode.COHERENT_LOCK, (f"{phases}, and no KPI stayed outside its limits",))
+        success = facts.success or f"{phases}, and no KPI stayed outside its limits"
+        return Outcome(ExitCode.COHERENT_LOCK, (success, *_taken_on_trust(facts.phases)))
     texts = [cause.text for cause in causes]
     if facts.likely_cause and causes[0].code in VERDICTS and any(cause.is_of_health for cause in causes):
         texts.append(f"likely cause: {facts.likely_cause}")
     return Outcome(causes[0].code, tuple(texts), causes[0].phase, facts.blocked_subjects)
+
+
+def _taken_on_trust(phases: Iterable[PhaseResult]) -> list[str]:
+    evidence = (check.evidence.get(TAKEN_ON_TRUST) for result in phases for check in result.checks)
+    return [f"taken on trust: {'; '.join(texts)}" for texts in evidence if isinstance(texts, list)]
 
 
 _NOT_OF_HEALTH = ("ledger.", "plant.", "stream.", "telemetry.")  # the beginnings of such checks' names

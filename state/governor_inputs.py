@@ -72,7 +72,7 @@ class PlantLost(Stimulus):
 
 @dataclass(frozen=True, slots=True)
 class LedgerReplaced(Stimulus):
-    """A cluster has restarted with a ledger that lacks blocks which were audited.
+    """A ledger lacks blocks which were audited.
 
     Attributes:
         audited_height: the latest block that was audited, and is gone.
@@ -91,7 +91,8 @@ class Commanded(Stimulus):
     """An operator's command, with its author, its reason and its idempotency key, if any.
 
     `objection` is a reason against it that the caller has found in files. `failed` is why an accepted command could not
-    be carried out; the command is then submitted again to correct its first answer.
+    be carried out; the command is then submitted again to correct its first answer. `findings` are those of the
+    ledger's audit, for a command that accepts them.
     """
 
     command: Command
@@ -100,6 +101,7 @@ class Commanded(Stimulus):
     key: str | None = None
     objection: str | None = None
     failed: str | None = None
+    findings: str = ""
 
     @property
     def actor(self) -> Actor:

@@ -208,6 +208,7 @@ DEPLOYMENT_MAX_S = 24 * 3600.0
 ISOLATION_MAX_S = 7 * 24 * 3600.0
 RESTORED_EXEMPTION_S = 600.0  # shortest exemption of a node that an operator restores without evidence of its health
 EXEMPTION_MAX_S = 366 * 24 * 3600.0  # a longer exemption belongs in the configuration
+NO_FINDINGS = "the audit of the ledger has no finding to accept"
 
 # For these guards the observed value and the limit explain the refusal; for the others they do not.
 _MEASURED = SAFETY_GUARDS | {Guard.RATE, Guard.MINUTE_RATE}
@@ -225,6 +226,16 @@ def _check(holds: object, text: str, guard: str | None = None) -> None:
     """Refuse the command unless this condition holds."""
     if not holds:
         raise _RefusedError(text, guard)
+
+
+def accepted_findings(findings: str) -> str:
+    """The answer to the command that ends these findings of the ledger's audit."""
+    return f"accepted, and no longer reported: {findings}"
+
+
+def _accept_ledger(_draft: Draft, _command: cmd.AcceptLedger, commanded: Commanded, _allowed: AllowedActions) -> Answer:
+    _check(commanded.findings, NO_FINDINGS)
+    return _accepted(accepted_findings(commanded.findings))
 
 
 class OperatorCommands:
@@ -246,6 +257,7 @@ class OperatorCommands:
             cmd.EndDeployment: self._end_deployment,
             cmd.Approve: self._approve,
             cmd.ClearSafeMode: self._clear_safe_mode,
+            cmd.AcceptLedger: _accept_ledger,
             cmd.Isolate: self._isolate,
             cmd.Restore: self._restore,
             cmd.Repair: self._repair,

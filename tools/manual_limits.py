@@ -14,6 +14,7 @@ from controller.balancers.nginx import shared_folder
 from controller.cluster import left_trial
 from controller.cluster.ledger import ledger_audit
 from controller.cluster.phases import findings
+from controller.cluster.plants import wallet_reader
 from controller.commands import backtest, canary
 from controller.config import files as config_files
 from controller.fleet.repair import runner
@@ -67,6 +68,7 @@ def size_limits() -> str:
         f"{alerts.EXPRESSION_MAX:,} characters and {alerts.OPERATORS_MAX} operators",
         "Envoy's endpoints, Traefik's services, kubeconfig, proposal, schedule": _size(documents.FILE_BYTES_MAX),
         "answer over HTTP": f"{_size(http_client.ANSWER_MAX_BYTES)}; more for a QECS cluster with many nodes",
+        "wallets of a ledger": f"{wallet_reader.BALANCES_MAX:,} balances, sent within {wallet_reader.TIMEOUT_S:g} s",
         "answer of HAProxy": _size(runtime_api.ANSWER_MAX_BYTES),
         "output of a program": _size(processes.OUTPUT_MAX_BYTES),
         "request to IACE's API": "the setting `api.body_max_bytes`",
@@ -165,7 +167,7 @@ def stored_versions() -> str:
         ("format", "version", "stands in"),
         ("`journal.db`, and a shared journal", journal.SCHEMA_VERSION, "`schema_version` in the table `meta`"),
         ("the state in a journal's snapshots", records.STATE_VERSION, "`version` in the event `SNAPSHOT`"),
-        ("the journal's note `ledger_audit`", ledger_audit.FORMAT, "`format`; 1 and 2 open too, others start again"),
+        ("`ledgers/*.gz`, and the journal's note `ledger_audit`", ledger_audit.FORMAT, f"{in_json} in its first line"),
         ("the journal's note `findings`", findings.FORMAT, "`format`; with another one only failed probes are kept"),
         ("the journal's note `notifications`", stored_notices.STORED_VERSION, f"{in_note}; a note without one has 1"),
         ("the journal's note `service_changes`", watch.STORED_VERSION, in_note),

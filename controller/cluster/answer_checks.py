@@ -96,7 +96,11 @@ def _check_ticks(plant: HttpPlant, survey: Survey, config: Config) -> None:
 def _chain_problems(plant: HttpPlant, config: Config) -> Iterator[str]:
     """What the audit finds in the first blocks, which shows a mistake in their format."""
     if not plant.info.has_chain:
-        plant.blocks(0, BLOCKS_CHECKED)
+        plant.ledger()
+        listed = plant.entries(0, BLOCKS_CHECKED)
+        for position, entry in enumerate(listed.entries, listed.first):
+            if entry.problem:
+                yield f"transaction {position} cannot be read: {entry.problem}"
         return
     audit = ChainAudit(rules=config.ledger)
     state = plant.ledger()

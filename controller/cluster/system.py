@@ -26,10 +26,10 @@ from state.machine.event import Phase
 if TYPE_CHECKING:
     from controller.loop.phases.checks import Checks
     from controller.loop.phases.follower import Follower, Surroundings
-    from controller.loop.phases.session import Session
+    from controller.loop.phases.session import Session, Ticking
     from controller.runtime.leadership.plant_lease import LeaseKeeper
+    from state.exit_codes import PhaseResult
 
-AUDIT_NOTE = "ledger_audit"  # the journal's note with the progress of the audit
 ESSENTIAL_CHECKS = ("plant.answers", "telemetry.round_trip")  # an error here puts all measurements in doubt
 
 
@@ -69,22 +69,32 @@ class ClusterSystem(SystemKind):
             Phase.PHASE_III: field,
         }
 
+    def ledger_phase(self, follower: Follower) -> Callable[[Session], Ticking[PhaseResult]] | None:
+        """Phase II with the ledger's checks alone."""
+        from controller.cluster.phases.monitoring import ClusterMonitor
+        from controller.cluster.phases.transaction_security import ledger_alone
+
+        return partial(ledger_alone, auditor=follower.auditor) if isinstance(follower, ClusterMonitor) else None
+
     def make_follower(self, surroundings: Surroundings) -> Follower:
-        """Create the monitor that repeats the checks. A daemon keeps its audit and its findings across restarts."""
+        """Create the monitor that repeats the checks. It continues the audit, and a daemon's also its findings."""
+        from controller.cluster.ledger.audit_store import AuditStore
+        from controller.cluster.ledger.kept_audit import KeptAudit
         from controller.cluster.phases.findings import StandingFindings
         from controller.loop.lifecycle.plant_identity import PLANT_NOTE
 
+        is_daemon = surroundings.is_daemon
+        journal = surroundings.journal if is_daemon else None
+        store = None
+        if is_daemon or not self.is_virtual:  # a run has a simulated cluster of its own
+            store = AuditStore(surroundings.data_dir, self._plant_name(), journal)
+        audit = KeptAudit(store, self.config.ledger, is_daemon=is_daemon, is_simulated=self.is_virtual)
+        findings = None
+        if journal is not None:
+            findings = StandingFindings(journal)
+            findings.refute_by_runs(surroundings.data_dir, journal.noted(PLANT_NOTE))
         make_monitor = self._monitor_maker(surroundings)
-        monitor = partial(
-            make_monitor, surroundings.plant, surroundings.record, surroundings.console, rules=self.config.ledger
-        )
-        if not surroundings.is_daemon:
-            return monitor()
-        findings = StandingFindings(surroundings.journal)
-        findings.refute_by_runs(surroundings.data_dir, surroundings.journal.noted(PLANT_NOTE))
-        stored_audit = surroundings.journal.noted(AUDIT_NOTE)
-        store_audit = partial(surroundings.journal.note, AUDIT_NOTE)
-        return monitor(stored_audit, store_audit, findings)
+        return make_monitor(surroundings.plant, surroundings.record, surroundings.console, audit, findings)
 
     def planned_faults(self, session: Session, scenario: Scenario | None, plant: Plant) -> PlannedFaults:
         """Create the schedule that injects the faults of `--scenario`."""
@@ -97,6 +107,10 @@ class ClusterSystem(SystemKind):
 
         del surroundings
         return ClusterMonitor
+
+    def _plant_name(self) -> str:
+        """The name that the plant will have once it is connected."""
+        return self.config.plant.kind
 
 
 class EmbeddedCluster(ClusterSystem):
@@ -161,6 +175,11 @@ class HttpCluster(ClusterSystem):
         from controller.cluster.follower import HttpClusterFollower
 
         return partial(HttpClusterFollower, self.config, surroundings)
+
+    def _plant_name(self) -> str:
+        from controller.runtime.endpoint import parse_endpoint
+
+        return parse_endpoint(self.config.plant.url or "").name
 
 
 class RecordedCluster(ClusterSystem):

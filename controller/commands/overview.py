@@ -23,7 +23,7 @@ GROUPS = {
     "look closer": ("nodes", "clusters", "anomalies", "watch", "history", "report", "journal", "diagram"),
     "steer": ("isolate", "repair", "exempt", "approve", "pause", "resume", "safe-mode", "release"),
     "automation": ("canary", "deploy-started", "deploy-ended", "mcp", "haproxy"),
-    "QECS clusters": ("qecs", "proposals", "simulate"),
+    "QECS clusters": ("qecs", "proposals", "ledger", "simulate"),
     "administration": ("config", "reload", "notify", "alert-rules", "token", "step-down", "influxdb"),
     "help": ("help", "man", "completion"),
 }

@@ -61,6 +61,7 @@ def add_commands(commands: cli.Commands) -> None:
     cli.add_argument(run, "--deadline SECONDS", "stop without a result after this time")
     cli.add_argument(run, "--textfile FILE", "write the final metrics to FILE (.prom)", type=cli.unless_empty(Path))
     cli.add_argument(run, "--pushgateway URL", "push the final metrics to a Pushgateway", type=cli.unless_empty(str))
+    cli.add_argument(qecs, "--only-ledger", "audit the ledger alone, and end as soon as there is a verdict")
     add_governing_options(run, qecs)
     cli.add_options(run, "--format")
     remove_report_if_refused(run)
@@ -108,6 +109,7 @@ def _run(options: argparse.Namespace) -> int:
       iace run --scenario byzantine-node              # isolates a faulty node
       iace run --scenario cluster-fault; echo $?      # 51: a limit prevented that
       iace run --url http://127.0.0.1:8600            # a real QECS cluster
+      iace run --url http://127.0.0.1:8600 --only-ledger
       iace run --dry-run --haproxy /run/haproxy/admin.sock
       iace run --dry-run --config iace.toml --ticks 60 --format json
       iace run --plant replay --from recorded.csv
@@ -138,11 +140,12 @@ def _run(options: argparse.Namespace) -> int:
         scenario,
         options.data_dir,
         options.report,
-        options.dry_run or options.fail_on_isolation,
+        options.dry_run or options.fail_on_isolation or (options.only_ledger and not config.plant.allow_probes),
         FinalMetrics(options.textfile, options.pushgateway),
         _again(options, config),
         options.take_over,
         release_command(options),
+        options.only_ledger,
     )
     with RunConsole(config.catalogue(), system=config.plant.kind, real_time=real_time) as console:
         finished = execute(job, console, fail_on_isolation=options.fail_on_isolation)

@@ -8,7 +8,7 @@ ACCEPTABLE_CHECKS = (
     *(f"kpi.{name}" for name in ("coherence", "gas", "rsi", "delta_entropy", "action_cost")),
     *(f"ledger.probe.{name}" for name in ("good", "overdraft", "replay", "conflict", "malformed")),
     *(f"ledger.{name}" for name in ("stress", "chain", "roots", "supply", "burn", "emission", "fork")),
-    *(f"ledger.{name}" for name in ("overdraft", "repeats", "balances")),
+    *(f"ledger.{name}" for name in ("overdraft", "repeats", "balances", "entries")),
     *(f"field.{name}" for name in ("coherence_stability", "gravity_distribution", "gating")),
 )
 

@@ -1,6 +1,6 @@
 """Defines the settings by which the owner of a QECS cluster declares its ledger's rules."""
 
-from typing import Literal
+from typing import Annotated, Literal
 
 from pydantic import Field
 
@@ -8,12 +8,22 @@ from controller.runtime.settings_section import Section, number
 
 TOKENS_MAX = 10**12
 
+_Limit = Annotated[int | float, Field(ge=0, lt=1e40)] | Literal["unlimited"]
+
 
 class LedgerSettings(Section):
-    """The [rules of a QECS ledger](qecs/governing.md#other-fees) for fees, burning and minting.
+    """The [rules of a QECS ledger](qecs/governing.md#other-fees) for credit, minting, fees and burning.
 
-    The audit and the probes of a chain follow them. Links, roots and the conservation of supply are always checked.
+    The audit and the probes follow them. Those from `fee_share` to `tick_emission_max` are for a chain. Links, roots
+    and the conservation of supply are always checked.
     """
+
+    credit_limits: dict[str, _Limit] = Field(default_factory=dict)
+    """How far accounts may be negative, such as `{"shop/*" = 500, "bank:EUR" = "unlimited"}`. A key is a pattern for
+    `ACCOUNT` or `ACCOUNT:ASSET`, and the first that matches counts. Other accounts have no credit."""
+    mint_limits: dict[str, _Limit] | None = None
+    """The accounts to which a list may mint, with patterns as in `credit_limits`, and the most that all accounts of a
+    pattern may ever get of each asset. `{}` forbids minting. Not set: any minting passes, and the verdict says so."""
 
     fee_share: float = number(0.01, "1", ge=0, le=0.2)
     """Share of a transaction's amount that is its fee, rounded down."""

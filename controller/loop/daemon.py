@@ -64,11 +64,12 @@ from metrics.store.activity_store import ActivityStore
 from metrics.store.budget import HistoryBudget
 from metrics.store.sqlite import BYTES_A_MIB, DiskSpace, SqliteStore
 from state import governor_inputs as inputs
-from state.action import Command, Isolate, Propose, Repair, Reply, Restore
+from state.action import AcceptLedger, Command, Isolate, Propose, Repair, Reply, Restore
 from state.exit_codes import ExitCode
 from state.governor_inputs import Answer, Decision
 from state.journal.journal import Journal, resume
 from state.journal.snapshot import snapshot_of
+from state.machine.event import Phase
 from state.nodes.changes.watch import CHANGES_NOTE
 
 if TYPE_CHECKING:
@@ -216,7 +217,9 @@ class Daemon(DaemonQueries):
             # A script may send this right after `isolate`, although only the next tick verifies the isolation.
             self._await_isolation(command.node)
         with self._locked(COMMAND_WAIT_S):
-            commanded = inputs.Commanded(command, by, reason, key, self._objection(command))
+            follower = self.connection.follower
+            findings = follower.acceptable_findings() if isinstance(command, AcceptLedger) else ""
+            commanded = inputs.Commanded(command, by, reason, key, self._objection(command), findings=findings)
             loop = self._loop
             replies: Sequence[inputs.Replied] = ()
             if loop is None:
@@ -224,6 +227,10 @@ class Daemon(DaemonQueries):
             else:
                 decision, replies = loop.decide_and_act(commanded)
             answer = self._final_answer(commanded, decision, replies)
+            if findings and answer.accepted and not answer.repeated:
+                follower.accept_findings(by, reason)
+                if self._runner is not None and self._governor.state.phase is Phase.PHASE_II:
+                    self._runner.abandon()  # its audit has the former findings
             if isinstance(command, Propose):
                 self.report_asked.set()
             return Commanded(answer, self._journal.tip.seq, self._journal.tip.hash)

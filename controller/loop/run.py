@@ -39,7 +39,7 @@ from metrics import errors
 from metrics.export.snapshot import ExportSnapshot
 from metrics.observation import Capability
 from metrics.store.sqlite import BYTES_A_MIB, SqliteStore
-from state.exit_codes import ExitCode, Facts, Outcome, PhaseResult, PhaseVerdict, decide
+from state.exit_codes import CheckResult, CheckStatus, ExitCode, Facts, Outcome, PhaseResult, PhaseVerdict, decide
 from state.governor_inputs import Ended, PhaseEnded, WindowClosing, WindowEnded
 from state.journal.journal import Journal
 from state.machine.event import Phase
@@ -142,6 +142,9 @@ class _Run:
         connection = self._connection
         plant = connection.plant
         prepare(config)
+        ledger_phase = self._system.ledger_phase(self._follower) if self._job.only_ledger else None
+        if self._job.only_ledger and ledger_phase is None:
+            raise errors.ConfigInvalidError("--only-ledger", ["needs a QECS cluster: name it with --url"])
         info = plant.connect(config.plant.connect_s)
         if not info.real_time:
             connection.plant_clock = connection.virtual
@@ -159,7 +162,7 @@ class _Run:
         driver = self._driver
         driver.begin(
             connection.controller,
-            self._lifecycle(session, faults),
+            self._lifecycle(session, faults) if ledger_phase is None else self._audit(session, ledger_phase(session)),
             unavailable_s=info.patience_s(config.plant.unavailable_s),
             deadline_s=self._deadline_s,
             before_tick=faults.tick,
@@ -296,9 +299,30 @@ class _Run:
         self._final_facts = self._common_parts.final_facts(session)
         faults.end()
 
+    def _audit(self, session: Session, checks: Ticking[PhaseResult]) -> Ticking[None]:
+        """Phase II with the ledger's checks. The state machine passes through the others, which are skipped."""
+        yield  # the first tick gives the plant's time
+        session.loop.submit(PhaseEnded(self._skip_phase(Phase.PHASE_I)))
+        self._console.phase_started(Phase.PHASE_II)
+        result = yield from checks
+        self._end_phase(result)
+        session.loop.submit(PhaseEnded(result))
+        if result.verdict not in (PhaseVerdict.FAILED, PhaseVerdict.UNDECIDED):
+            session.loop.submit(PhaseEnded(self._skip_phase(Phase.PHASE_III)))
+            session.loop.submit(WindowClosing())
+            session.loop.submit(WindowEnded())
+            self._skip_phase(Phase.PHASE_IV)
+            self._final_facts = Facts(success="the ledger has passed its audit, and nothing else was checked")
+
+    def _skip_phase(self, phase: Phase) -> PhaseResult:
+        check = CheckResult("only_ledger", CheckStatus.SKIPPED, "this run audits the ledger alone", required=False)
+        self._record.phases.append(PhaseResult(phase, (check,)))
+        return self._record.phases[-1]
+
     def _end_phase(self, result: PhaseResult) -> None:
         self._record.phases.append(result)
         self._console.phase_ended(result)
+        self._follower.phase_ended(result)
 
     def _govern(self, session: Session) -> Ticking[None]:
         """The governing window, and the time after it in which actions in flight are completed.

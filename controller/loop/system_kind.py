@@ -1,6 +1,6 @@
 """Defines what a kind of governed system declares about itself.
 
-Each kind has a `system.py` below `controller/systems/`, and `controller/config/system_kinds.py` lists them. Backtests
+Each kind has a `system.py` in its folder, and `controller/config/system_kinds.py` lists them. Backtests
 read the declarations too, so their methods import what they need.
 """
 
@@ -22,9 +22,10 @@ from metrics.observation import NodeId
 if TYPE_CHECKING:
     from controller.loop.phases.checks import Checks
     from controller.loop.phases.follower import Follower, Surroundings
-    from controller.loop.phases.session import Session
+    from controller.loop.phases.session import Session, Ticking
     from controller.runtime.leadership.plant_lease import LeaseKeeper
     from metrics.spared_estimate import SparedEstimate
+    from state.exit_codes import PhaseResult
     from state.journal.journal import Journal
 
 
@@ -67,6 +68,11 @@ class SystemKind(SystemPolicies):
     @abstractmethod
     def phases(self, follower: Follower) -> Checks:
         """The checks of phases I to III, in order; `follower` is that of `make_follower`."""
+
+    def ledger_phase(self, follower: Follower) -> Callable[[Session], Ticking[PhaseResult]] | None:
+        """The checks of a run that audits the ledger alone; None if the system has none."""
+        del follower
+        return None
 
     def make_lease_keeper(self, host: object | None) -> LeaseKeeper | None:
         """Create the lease keeper; None if no other controller can act. `host` comes from `served_plant`."""

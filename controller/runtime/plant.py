@@ -13,13 +13,18 @@ from collections.abc import Collection, Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass, field
 from fractions import Fraction
-from typing import NamedTuple, Protocol
+from typing import TYPE_CHECKING, Protocol
 
 from metrics.errors import PlantError, UnsupportedError
 from metrics.observation import Capability, NodeId, Observation, Placement, ServiceId
 from metrics.parameters import Parameters
 from metrics.probe_hint import ProbeHint
 from metrics.recent_requests import RecentRequests
+
+if TYPE_CHECKING:
+    from concurrent.futures import Future
+
+    from controller.runtime.ledger_values import EntryPage, Wallets
 
 Tokens = int | Fraction  # an exact amount
 
@@ -69,13 +74,6 @@ class LedgerTip:
     hash: str
 
 
-class Wallet(NamedTuple):
-    """The balance of an account, and the one before the first transaction if the ledger states it."""
-
-    balance: Tokens
-    opening: Tokens | None = None
-
-
 @dataclass(frozen=True, slots=True)
 class LedgerState:
     """The state of the ledger as the plant reports it: tip, supply, supply at genesis, and each node's tip.
@@ -83,7 +81,7 @@ class LedgerState:
     `balances_total` is the sum of all balances that the plant itself holds, and `nodes_total` that of its nodes.
     `last_tick` is the latest tick in the chain; it goes back if the cluster is restarted, or a replica lags.
 
-    `wallets` has all accounts, if the ledger lists them. One without a chain does, and has neither a hash nor sums.
+    A ledger without a chain has wallets, and neither a hash nor sums. Static wallets never follow its transactions.
     """
 
     tip: LedgerTip
@@ -93,7 +91,8 @@ class LedgerState:
     node_tips: Mapping[NodeId, LedgerTip] = field(default_factory=dict)
     last_tick: int = 0
     nodes_total: Tokens = 0
-    wallets: Mapping[str, Wallet] | None = None
+    has_wallets: bool = False
+    has_static_wallets: bool = False
     has_chain: bool = True
 
 
@@ -307,6 +306,16 @@ class Plant(Protocol):
         There are none if the replica that answers is behind. Pruned ones are left out, or end the answer at once.
         """
         del start, limit
+        raise UnsupportedError(Capability.LEDGER)
+
+    def entries(self, start: int, limit: int) -> EntryPage:
+        """Up to `limit` entries of a ledger that is a list, from the position `start` on."""
+        del start, limit
+        raise UnsupportedError(Capability.LEDGER)
+
+    def wallets(self, *, with_openings: bool) -> Future[Wallets]:
+        """Begin to read the balances of all accounts. That may take seconds, in which other calls are possible."""
+        del with_openings
         raise UnsupportedError(Capability.LEDGER)
 
     def commit(self, transaction: Mapping[str, object]) -> CommitAnswer:

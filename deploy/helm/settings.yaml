@@ -167,6 +167,8 @@ KpiSettings:
   "healthy": {"type": "number"}
   "critical": {"type": "number"}
 LedgerSettings:
+  "credit_limits": {"type": "object", "items": {}}
+  "mint_limits": {"type": "object", "items": {}}
   "fee_share": {"type": "number", "minimum": 0, "maximum": 0.2}
   "fee_flat": {"type": "integer", "minimum": 0, "maximum": 1000000000000}
   "burn_share": {"type": "number", "minimum": 0, "maximum": 1}

@@ -261,7 +261,7 @@ groups:
           severity: 'critical'
           scope: 'plant'
         annotations:
-          summary: 'The cluster raises its own alarm, or has failed a check of its modules, ticks, replication or isolation.'
+          summary: 'The cluster raises its own alarm, or has failed a check of its modules, ticks, replication, audit or isolation.'
           description: 'The cluster of {{ $labels.instance }} has failed the check {{ $labels.check }}.'
           command: 'iace explain IaceClusterCheckFailed'
           runbook_url: 'http://{{ $labels.instance }}/runbooks/IaceClusterCheckFailed.md'

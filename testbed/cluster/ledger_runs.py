@@ -10,8 +10,9 @@ from collections import deque
 from typing import Any, NamedTuple
 from urllib.parse import parse_qsl, unquote, urlsplit
 
+from controller.cluster.ledger.kept_audit import STORE_ROUNDS
 from controller.cluster.ledger.ledger_audit import LedgerAuditor
-from controller.cluster.phases.monitoring import ROUND_TICKS, STORE_ROUNDS
+from controller.cluster.phases.monitoring import ROUND_TICKS
 from controller.cluster.plants.http import HttpPlant
 from controller.runtime.http_client import Answer
 from state.exit_codes import CheckStatus
@@ -41,7 +42,8 @@ class LedgerPlant(HttpPlant):
     def __init__(self, ledger: UnfamiliarLedger) -> None:
         super().__init__("http://ledger.invalid", deadline_s=DEADLINE_S)
         self._ledger = ledger
-        self._client.transport.request = self._request  # type: ignore[method-assign, assignment]
+        for client in (self._client, self._wallet_client):
+            client.transport.request = self._request  # type: ignore[method-assign, assignment]
         self.connect(DEADLINE_S)
 
     def _request(self, _method: str, target: str, **_: Any) -> Answer:

@@ -20,7 +20,7 @@ Source: docs/reference/formats.md, and docs/reference/model.md section 7.
 import hashlib
 import json
 import math
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field, fields, replace
 from decimal import Decimal
 from enum import StrEnum
@@ -61,6 +61,7 @@ class Claim(StrEnum):
 
 
 RULES = {Claim.BURN: "fees", Claim.EMISSION: "emission"}  # the declared rules of these claims, by name
+_UNSTORED = ("findings", "damaged_height", "rules", "accepted", "_forged_height")
 _UNREADABLE = (LookupError, TypeError, ValueError, ArithmeticError, AttributeError, RecursionError)
 
 
@@ -69,7 +70,7 @@ class Transfer(NamedTuple):
 
     id: str
     amount: Tokens
-    changes: tuple[tuple[str, Tokens], ...]  # of the sender's and the receiver's account; none if it was refused
+    changes: tuple[tuple[str, Tokens], ...]  # of the sender's and the receiver's account
     unassigned: Tokens = 0  # fees and minted tokens that someone gets, without a word on who
 
 
@@ -99,21 +100,24 @@ class ChainAudit:
     skipped: int = 0  # the height of the last block that was left out
     has_genesis: bool = True  # False if that was left out too
     rules: LedgerSettings = field(default_factory=LedgerSettings)
+    accepted: Collection[str] = ()  # the findings that an operator has accepted, which are not made again
+    _forged_height: int = -1  # of the latest block that is not the recorded one
 
     def checkpoint(self) -> Self:
         """An audit without findings that continues after the same block."""
-        return replace(self, findings=_no_findings(), damaged_height=-1)
+        return replace(self, findings=_no_findings(), damaged_height=-1, _forged_height=-1)
 
     def as_plain(self) -> dict[str, Any]:
         """The checkpoint as JSON values."""
-        names = (attribute.name for attribute in fields(self))
-        return {name: getattr(self, name) for name in names if name not in ("findings", "damaged_height", "rules")}
+        return {
+            attribute.name: getattr(self, attribute.name)
+            for attribute in fields(self)
+            if attribute.name not in _UNSTORED
+        }
 
-    @classmethod
-    def from_plain(cls, values: Mapping[str, Any], rules: LedgerSettings | None = None) -> Self:
-        """The checkpoint that `as_plain` has returned."""
-        height, digest = values["tip"]
-        return replace(cls(**values), tip=(height, digest), rules=rules or LedgerSettings())
+    def restored(self, values: Mapping[str, Any]) -> Self:
+        """The checkpoint that `as_plain` has returned, with the rules of this audit."""
+        return replace(self.checkpoint(), **{**values, "tip": tuple(values["tip"])})
 
     def feed(self, block: Mapping[str, Any]) -> Entry:
         """Audit the next block, and return what it does to the accounts.
@@ -154,7 +158,7 @@ class ChainAudit:
             self.bodies += 1
             entry = self._body(height, header, body)
         # The entries of a block that is not the recorded one would only lead to further, false findings.
-        is_authentic = self.damaged_height != height or not (self.findings[Claim.CHAIN] or self.findings[Claim.ROOTS])
+        is_authentic = self._forged_height != height
         self._supply(height, header)
         self._emission(height, header, body)
         self.tip = (height, digest)
@@ -300,22 +304,13 @@ class ChainAudit:
             self._find(claim, height, f"{name} {printed(units(stated))}, recomputed {printed(units(expected))}")
 
     def _find(self, claim: Claim, height: int, text: str) -> None:
-        self.damaged_height = height
-        if len(self.findings[claim]) < FINDINGS_MAX:
-            self.findings[claim].append(f"block {height}: {text}")
-
-
-class ListAudit(ChainAudit):
-    """An audit of a list of transactions. It has no hashes and states no supply, so only its accounts can be wrong."""
-
-    __slots__ = ()
-
-    def feed(self, block: Mapping[str, Any]) -> Entry:
-        """Return the next transaction, which the plant has put into the form of a block."""
-        self.tip = (self.blocks, block["hash"])
-        self.blocks += 1
-        self.bodies += 1
-        return Transfer(**block["body"])
+        if claim in (Claim.CHAIN, Claim.ROOTS):
+            self._forged_height = height
+        finding = f"block {height}: {text}"
+        if finding not in self.accepted:
+            self.damaged_height = height
+            if len(self.findings[claim]) < FINDINGS_MAX:
+                self.findings[claim].append(finding)
 
 
 def _whole(table: Mapping[str, Any], name: str) -> int:

@@ -1,7 +1,7 @@
 """Reads pages of a ledger's history from replicas that may lag, or may have pruned their old blocks."""
 
 from collections.abc import Generator, Iterator, Mapping, Sequence
-from typing import Any
+from typing import Any, NamedTuple
 
 from controller.cluster.ledger.chain_audit import ChainAudit
 from controller.runtime.plant import LedgerState, Plant
@@ -12,6 +12,16 @@ Block = Mapping[str, Any]
 PAGE_BLOCKS = 500  # the most in one request
 PAGE_BLOCKS_MIN = 5
 PAGE_ENTRIES = 50_000  # blocks times nodes in one request
+
+
+class Contradiction(NamedTuple):
+    """How a ledger's answers differ from the history that was audited."""
+
+    text: str
+    height: int  # of the first entry that they lack, or show otherwise
+    may_be_lag: bool = False  # whether a replica that is behind would answer so
+    stops_audit: bool = True  # whether the new entries cannot be followed meanwhile
+    is_confirmed: bool = False  # whether hashes prove it, so that it need not last
 
 
 def read_pages(

@@ -1,55 +1,43 @@
 """Audits a live ledger: all of it in Phase II, and from then on in rounds.
 
-A round recomputes the blocks since the last one, follows the accounts through them, compares these with the reported
-balances and the chain with each node's tip, and rechecks older blocks for a limited time. So its cost does not depend
-on the length of the chain. The recheck walks from genesis to the tip, which is one *pass*, and then starts again.
+A round follows the history since the last one, compares the accounts with the reported balances, and rechecks older
+entries for a limited time. So its cost does not depend on the length of the history.
 
-A daemon does not wait for a long chain. It audits the newest blocks first, and its first pass takes larger steps.
-
-Any answer may come from a replica that lags, and old blocks may be gone. Neither is damage: that takes a contradiction
-which a second answer confirms. Damage to blocks is remembered until a whole pass finds none. Another chain after a gap
-in IACE's sight, or after the ticks went back, belongs to a cluster that was started anew or from a copy: the loss of
-blocks is reported once, and the audit starts again at genesis.
+The audit forgets nothing by itself. A finding ends when the ledger is right again, or when an operator accepts it.
 """
 
 import json
+import math
 import time
-from collections import deque
-from collections.abc import Collection, Generator, Iterator, Mapping, Sequence
+from collections.abc import Collection, Generator, Iterator, Mapping
+from concurrent.futures import wait
 from typing import Any, NamedTuple
 
 from controller.cluster.ledger import check_results
-from controller.cluster.ledger.account_book import Moment
-from controller.cluster.ledger.accounts import ACCOUNT_CHECKS, AccountAudit
-from controller.cluster.ledger.chain_audit import FINDINGS_MAX, RULES, ChainAudit, Claim, Entry, ListAudit
-from controller.cluster.ledger.history_reader import (
-    PAGE_BLOCKS,
-    Block,
-    height_of,
-    is_contradicted,
-    page_blocks,
-    read_pages,
-)
-from controller.cluster.ledger.replicas import BEHIND_S, FORK, Replicas
+from controller.cluster.ledger.account_book import CONFIRM_S, Moment
+from controller.cluster.ledger.accounts import AccountAudit
+from controller.cluster.ledger.chain_history import ChainHistory, merged
+from controller.cluster.ledger.history_reader import Contradiction
+from controller.cluster.ledger.list_history import ListHistory
+from controller.cluster.ledger.replicas import BEHIND_S, Replicas
 from controller.config.ledger_settings import LedgerSettings
 from controller.runtime.plant import LedgerState, Plant
-from metrics.errors import PlantUnavailableError
-from state.exit_codes import CheckResult, CheckStatus
+from metrics.errors import PlantError, UnsupportedError
+from state.exit_codes import CheckResult
 from state.governor_inputs import LedgerReplaced
 
-RECHECK_BLOCKS = 50  # older blocks in the first step of a round, which it always takes; fewer if blocks are large
-OVERLAP_TICKS = 3  # the latest ticks are read again in the next round, since their blocks may still be written to
-NEWEST_PAGES = 4  # that a daemon audits before it governs
-CATCH_UP_PAGES = 10  # older ones in a round, while some have never been audited
-FORMAT = 3  # of `LedgerAuditor.stored`; 2 has no accounts, and 1 has neither rules nor unaudited blocks
-_TWO_ANSWERS = "the ledger gave two different answers for its history from height {} on"
+FORMAT = 4  # of `LedgerAuditor.stored`; 3 has no digests of a list, 2 no accounts, and 1 no rules
+WALLETS_WAIT_S = 0.05  # after which the caller may let a tick pass
 
 
-class _Audited(NamedTuple):
-    height: int
-    hash: str
-    entry: Entry
-    supply: int | None
+class Acceptance(NamedTuple):
+    """An operator's decision to end the findings."""
+
+    by: str
+    reason: str
+    wall_time: str
+    findings: str
+    is_journaled: bool
 
 
 class LedgerAuditor:
@@ -60,36 +48,45 @@ class LedgerAuditor:
 
     Args:
         stored: what `stored` has returned in an earlier process; None starts at genesis.
-        rules: for fees, burning and minting; None for the defaults.
+        rules: the owner's; None for the defaults.
         newest_first: whether the audit of a long chain leaves its older blocks to the rounds.
+        is_simulated: whether the ledger ends with this process, so that a new history is no finding.
 
     Attributes:
-        results: those of the latest audit of the new blocks, one for each of `LEDGER_CHECKS`.
+        results: those of the latest audit of the new entries.
         replacement: a loss of audited blocks; the caller reports and clears it.
-        audited: the blocks of that audit, in words.
-        progress: the blocks that the audit to the tip has passed, and their total.
+        acceptances: those that are not journaled yet, and the latest one.
+        rounds: how often it has begun to audit.
     """
 
     def __init__(
-        self, stored: str | None = None, rules: LedgerSettings | None = None, *, newest_first: bool = False
+        self,
+        stored: str | None = None,
+        rules: LedgerSettings | None = None,
+        *,
+        newest_first: bool = False,
+        is_simulated: bool = False,
     ) -> None:
         self.results: list[CheckResult] = []
         self.replacement: LedgerReplaced | None = None
-        self.audited = ""
-        self.progress = (0, 0)
+        self.acceptances: list[Acceptance] = []
+        self.rounds = 0
         self._rules = rules or LedgerSettings()
         self._newest_first = newest_first
-        self._block_damage: dict[str, list[str]] = {}
+        self._is_simulated = is_simulated
         self._state: LedgerState | None = None  # the latest one
-        self._may_have_restarted = True  # until the latest audited block is seen again
+        self._nodes = 0  # of the latest state without a contradiction
+        self._now_s = 0.0
         self._start_anew(is_chain=True)
-        if stored is not None and (values := json.loads(stored))["format"] <= FORMAT:
-            self._restore(values)
+        if stored is not None:
+            self._restore(json.loads(stored))
 
     @property
     def damage(self) -> dict[str, list[str]]:
         """The findings of each check that has failed."""
-        return _merged(self._block_damage, self._accounts.findings())
+        of_blocks = self._history.damage if isinstance(self._history, ChainHistory) else {}
+        loss = {self._history.check: [self._loss]} if self._loss else {}
+        return merged(merged(loss, of_blocks), self._accounts.findings())
 
     @property
     def forked(self) -> tuple[str, ...]:
@@ -99,73 +96,126 @@ class LedgerAuditor:
     @property
     def height(self) -> int | None:
         """The height up to which the ledger was audited; None before the first audit."""
-        return max(self._replicas.hashes, default=None)
+        return self._history.height
+
+    @property
+    def has_begun(self) -> bool:
+        """Whether it has seen anything of a ledger, which must then be audited for good."""
+        return self.height is not None or bool(self._accounts.book.accounts)
+
+    @property
+    def knows_all_accounts(self) -> bool:
+        """Whether it has the first balances, which the next process must not take on trust again."""
+        return self._accounts.book.is_complete
+
+    @property
+    def has_static_wallets(self) -> bool:
+        """Whether the ledger's wallets never follow its transactions."""
+        return self._accounts.has_static_wallets
 
     @property
     def rechecked_height(self) -> int:
         """The height that the current pass has reached."""
-        return max(0, self._recheck.tip[0])
+        return self._history.rechecked_height
+
+    @property
+    def progress(self) -> tuple[int, int]:
+        """The entries that the audit to the tip has passed, and their total."""
+        return self._history.progress
 
     @property
     def unaudited(self) -> range:
         """The heights of the older blocks that no audit has reached yet."""
-        reached = 0 if self._pass_end is None else self.rechecked_height
-        return range(reached + 1, self._unaudited_height + 1)
+        return self._history.unaudited if isinstance(self._history, ChainHistory) else range(0)
 
     @property
     def gone_below(self) -> int:
         """The height below which the ledger had pruned its entries before IACE could follow them."""
         return 0 if self.unaudited or self._accounts.is_catching_up else self._accounts.followed_from
 
+    @property
+    def audited(self) -> str:
+        """What the latest audit has covered, in words."""
+        return check_results.coverage(self._history, self._accounts)
+
+    @property
+    def unreadable(self) -> str:
+        """Name the entries that cannot be read; "" without any."""
+        return check_results.unreadable(self._history) if isinstance(self._history, ListHistory) else ""
+
     def waits_since_s(self) -> float:
-        """When the oldest balance that is neither explained nor refuted yet was reported; infinite without one."""
-        return self._accounts.waits_since_s()
+        """Since when a balance or a contradiction of the history is neither explained nor confirmed; else infinite."""
+        since_s = math.inf if self._loss or self._contradicted_s is None else self._contradicted_s
+        return min(since_s, math.inf if self._loss else self._accounts.waits_since_s())
+
+    def is_recovering(self) -> bool:
+        """Whether a finding is about to end, because the latest balances agree."""
+        return self._accounts.is_recovering()
 
     def lag(self, now_s: float, out_of_service: Collection[str] = ()) -> list[CheckResult]:
         """The check whether nodes or answers stay far behind; none before the first audit."""
-        if self._state is None:
+        if self._state is None or self._loss:
             return []
-        return [self._replicas.check_lag(self._state, out_of_service, self._accounts.lag(now_s, BEHIND_S))]
-
-    def stored(self) -> str:
-        """The progress and the damage, as JSON text."""
-        values = {
-            "format": FORMAT,
-            "damage": self._block_damage,
-            "damaged_bodies": sorted(self._damaged_bodies),
-            "start": self._start.as_plain(),
-            "hashes": list(self._replicas.hashes.items()),
-            "overdue_height": self._replicas.overdue_height,
-            "accounts": self._accounts.as_plain(),
-            "recheck": self._recheck.as_plain(),
-            "pass_end": self._pass_end,
-            "is_pass_clean": self._is_pass_clean,
-            "unaudited_height": self._unaudited_height,
-            "pruned_height": self._pruned_height,
-            "rules": self._rules.model_dump(mode="json"),
-        }
-        return json.dumps(values)
+        height = -1 if self.height is None else self.height
+        return [self._replicas.check_lag(self._state, height, out_of_service, self._accounts.lag(now_s, BEHIND_S))]
 
     def failures(self) -> list[CheckResult]:
         """A failed result for each check with damage."""
         return [check_results.failed(name, findings) for name, findings in self.damage.items()]
 
+    def errors(self, error: PlantError) -> list[CheckResult]:
+        """The results while the ledger does not answer: the findings stand, and nothing passes."""
+        self._is_absent = isinstance(error, UnsupportedError)
+        self.interrupt()
+        return check_results.unanswered(self.damage, str(error))
+
     def interrupt(self) -> None:
         """Note that the ledger was out of sight, so that its cluster may have been restarted."""
-        self._may_have_restarted = True
+        if isinstance(self._history, ChainHistory):
+            self._history.interrupt()
+
+    def acceptable(self) -> list[str]:
+        """What `accept` would end."""
+        findings = [text for texts in self.damage.values() for text in texts]
+        if self.unreadable:
+            findings.append(self.unreadable)
+        if self._is_absent and self.has_begun:
+            findings.append("the ledger that was audited is no longer served")
+        return findings
+
+    def accept(self, acceptance: Acceptance) -> None:
+        """End all findings. If the audited history is gone, begin with the one that the ledger has now."""
+        self.acceptances = [*(earlier for earlier in self.acceptances if not earlier.is_journaled), acceptance]
+        self.results = []
+        if self._loss or self._is_absent:
+            self._start_anew(is_chain=isinstance(self._history, ChainHistory))
+        else:
+            self._history.accept()
+            self._accounts.accept()
+
+    def stored(self) -> str:
+        """The progress and the damage, as JSON text."""
+        values = {
+            "format": FORMAT,
+            "loss": self._loss,
+            "is_absent": self._is_absent,
+            "acceptances": self.acceptances,
+            "overdue_height": self._replicas.overdue_height,
+            **self._history.as_plain(),
+            "accounts": self._accounts.as_plain(),
+        }
+        return json.dumps(values, separators=(",", ":"))
 
     def audit_all(self, plant: Plant, now_s: float) -> Iterator[None]:
         """Audit the history up to its present tip: from the start, unless the newest blocks come first."""
-        state = self._read_state(plant)
-        yield from self._audit_to_tip(plant, state, self._new_audit(), now_s)
+        yield from self._audit(plant, now_s, is_whole=True)
 
     def audit_round(self, plant: Plant, now_s: float, recheck_s: float = 0.0) -> Iterator[None]:
-        """Audit the new blocks, then recheck older ones for `recheck_s` of processor time, at most a pass."""
-        state = self._read_state(plant)
-        yield from self._audit_to_tip(plant, state, self._start.checkpoint(), now_s)
+        """Audit the new entries, then recheck older ones for `recheck_s` of processor time, at most a pass."""
+        state = yield from self._audit(plant, now_s, is_whole=False)
         used_s = 0.0
         started_s = time.process_time()  # another thread parses the answers
-        for is_step_done in self._recheck_steps(plant, state):
+        for is_step_done in self._history.recheck_steps(plant, state) if self._is_same_kind(state) else ():
             used_s += time.process_time() - started_s
             if is_step_done and used_s >= recheck_s:
                 return
@@ -173,281 +223,99 @@ class LedgerAuditor:
             started_s = time.process_time()
 
     def _start_anew(self, *, is_chain: bool) -> None:
-        self._is_chain = is_chain
         self._replicas = Replicas()
-        self._accounts = AccountAudit(is_chain=is_chain, first_height=self._rules.rules_from_height)
-        self._start = self._new_audit()  # of the next round
-        self._recheck = self._new_audit()
-        self._pass_end: int | None = None  # None between two passes
-        self._is_pass_clean = False
-        self._is_tip_clean = False  # by the latest audit of the new blocks
-        self._unaudited_height = 0  # of the latest block that was left out; 0 once a pass has reached it
-        self._pruned_height = 0  # of the latest block that was seen without its body
-        self._body_recheck: ChainAudit | None = None  # goes through the blocks after that one
-        # Pruning a damaged body hides the damage, and does not repair it.
-        self._damaged_bodies: set[int] = set()
-
-    def _new_audit(self) -> ChainAudit:
-        return (ChainAudit if self._is_chain else ListAudit)(rules=self._rules)
-
-    def _read_state(self, plant: Plant) -> LedgerState:
-        """Read the state of the ledger, and start again if it has another history since a restart of its cluster."""
-        previous = self._state
-        state = plant.ledger()
-        is_chain = state.has_chain
-        # Without hashes, nothing tells a restart from a rewritten past.
-        self._may_have_restarted |= not is_chain or (previous is not None and state.last_tick < previous.last_tick)
-        if is_chain != self._is_chain:
-            self._block_damage = {}
-            self._start_anew(is_chain=is_chain)
-        if self._may_have_restarted and (audited_height := self.height) is not None:
-            has_other_chain = self._replicas.has_other_chain(plant, state.tip.height)
-            if has_other_chain:
-                nodes = len(state.node_tips)
-                nodes_before = nodes if previous is None else len(previous.node_tips)
-                self.replacement = LedgerReplaced(
-                    audited_height, state.tip.height, nodes, None if nodes_before == nodes else nodes_before
-                )
-                self._start_anew(is_chain=is_chain)
-            elif has_other_chain is None or state.tip.height < audited_height:
-                self._state = state
-                return state
-        self._may_have_restarted = False
-        self._state = state
-        return state
-
-    def _audit_to_tip(self, plant: Plant, state: LedgerState, audit: ChainAudit, now_s: float) -> Iterator[None]:
-        is_new = audit.blocks == 0
-        height_before = self.height
-        self._replicas.note_height(now_s, max(state.tip.height, -1 if height_before is None else height_before))
-        self._accounts.has_wallets = state.wallets is not None
-        # Until genesis names its accounts, they are the nodes. Later lists of nodes may have others.
-        self._accounts.columns = self._accounts.columns or list(state.node_tips)
-        newest_height = state.tip.height - NEWEST_PAGES * page_blocks(state)
-        if is_new and self._newest_first and self._is_chain and newest_height > 0:
-            yield from self._audit_new_blocks(plant, state, audit, 0)  # genesis has the layout of all blocks
-            if audit.blocks <= newest_height:
-                audit.skip_to(newest_height + 1)
-                if newest_height > (height_before or 0):  # a repeated phase skips blocks that rounds have audited
-                    self._unaudited_height = newest_height
-        yield from self._audit_new_blocks(plant, state, audit, state.tip.height)
-        moment = Moment(now_s, state.tip.height, self._replicas.overdue_height)
-        yield from self._accounts.compare(plant, state, moment)
-        fork = CheckResult(FORK, CheckStatus.SKIPPED, check_results.NO_HASHES, required=False)
-        if self._is_chain:
-            self._compare_tip(plant, state, audit)
-            fork = self._replicas.check_forks(plant, state)
-        if fork.status is CheckStatus.FAILED:
-            self._note_damage({FORK: [fork.message]})
-        findings = _merged(_by_check(audit), self._accounts.findings())
-        self.results = [
-            *(check_results.claim_result(audit, claim, findings) for claim in Claim),
-            fork,
-            *(
-                check_results.account_result(self._accounts, name, findings, state.tip.height)
-                for name in ACCOUNT_CHECKS
-            ),
-        ]
-        self.audited = check_results.audited_heights(audit)
-        is_whole = is_new and not self.unaudited and not audit.skipped and audit.tip[0] >= (height_before or 0)
-        self._is_tip_clean = not _by_check(audit) and not self.forked
-        if is_whole and self._is_tip_clean and not self._damaged_bodies:
-            self._block_damage = {}
-
-    def _audit_new_blocks(
-        self, plant: Plant, state: LedgerState, audit: ChainAudit, last_height: int
-    ) -> Iterator[None]:
-        checkpoints = deque([audit.checkpoint()], maxlen=OVERLAP_TICKS)
-        new_height = self._accounts.book.height + 1
-        for page in read_pages(plant, state, audit, last_height, self._replicas.overdue_height, new_height):
-            self.progress = (audit.blocks, state.tip.height + 1)
-            if not page:
-                yield
-                continue
-            if audit.tip[1] is None:  # the next round must not start before the blocks that were left out
-                checkpoints = deque([audit.checkpoint()], maxlen=OVERLAP_TICKS)
-            self._audit_page(plant, state, audit, page, checkpoints)
-            self._start = checkpoints[0]
-            self._replicas.thin_out()
-
-    def _compare_tip(self, plant: Plant, state: LedgerState, audit: ChainAudit) -> None:
-        """Compare the ledger's own tip with the audited block of its height."""
-        for attempt in range(2):
-            tip = plant.ledger().tip if attempt else state.tip
-            digest = self._replicas.hashes.get(tip.height, tip.hash)
-            if digest == tip.hash or self._may_have_restarted:
-                return
-        text = f"block {tip.height} has the hash {digest[:12]}, but the tip is {tip.hash[:12]}"
-        self._confirm(plant, state, (), may_be_new_chain=False)
-        audit.findings[Claim.CHAIN].append(text)
-        self._note_damage(_by_check(audit))
-
-    def _recheck_steps(self, plant: Plant, state: LedgerState) -> Iterator[bool]:
-        """Recheck until a pass ends. Yields True after each step, and False before each request."""
-        audited_height = self.height
-        if audited_height is None:
-            return
-        if self._pass_end is None:
-            self._pass_end = audited_height
-            self._recheck = self._new_audit()
-            self._is_pass_clean = self._is_tip_clean
-        step = max(1, RECHECK_BLOCKS * page_blocks(state) // PAGE_BLOCKS)
-        while True:
-            if self._accounts.is_catching_up:
-                self._pass_end = audited_height
-            blocks = CATCH_UP_PAGES * page_blocks(state) if self._unaudited_height else step
-            audit = self._recheck.checkpoint()
-            has_moved = yield from self._recheck_step(plant, state, audit, min(self._pass_end, audit.tip[0] + blocks))
-            self._recheck = audit
-            if audit.tip[0] >= self._unaudited_height and not self._accounts.is_catching_up:
-                self._unaudited_height = 0
-            if audit.tip[0] >= self._pass_end and not self._accounts.is_catching_up:
-                self._pass_end = None
-                if self._is_pass_clean and not self._damaged_bodies:
-                    self._block_damage = {}
-                return
-            if not has_moved or audit.tip[0] >= audited_height:
-                return
-            # Headers are kept for ever, and bodies are not. These must not wait for the pass to get through the others.
-            if audit.tip[0] < self._pruned_height - step:
-                if self._body_recheck is None or self._body_recheck.tip[0] >= audited_height:
-                    self._body_recheck = self._start.checkpoint()
-                    self._body_recheck.skip_to(self._pruned_height + 1)
-                audit = self._body_recheck.checkpoint()
-                yield from self._recheck_step(plant, state, audit, min(audited_height, audit.tip[0] + step))
-                self._body_recheck = audit
-            yield True
-            step = min(2 * step, page_blocks(state))
-
-    def _recheck_step(
-        self, plant: Plant, state: LedgerState, audit: ChainAudit, last_height: int
-    ) -> Generator[bool, None, bool]:
-        """Recheck the blocks up to this height. Returns whether the ledger has served any."""
-        blocks_before = audit.blocks
-        for page in read_pages(plant, state, audit, last_height, self._replicas.overdue_height):
-            if page:
-                self._audit_page(plant, state, audit, page, None)
-            else:
-                yield False
-        return audit.blocks > blocks_before
-
-    def _audit_page(
-        self,
-        plant: Plant,
-        state: LedgerState,
-        audit: ChainAudit,
-        page: Sequence[Block],
-        checkpoints: deque[ChainAudit] | None,
-    ) -> None:
-        """Audit a page of new blocks, or of old ones without `checkpoints`. A second answer must confirm any damage."""
-        hashes = self._replicas.hashes
-        findings_before = _by_check(audit)
-        damaged_bodies = set(self._damaged_bodies)
-        is_rewritten = False
-        entries = []
-        for block in page:
-            if checkpoints is not None and _is_checkpoint(block):
-                checkpoints.append(audit.checkpoint())
-            entry = audit.feed(block)
-            height = audit.tip[0]
-            entries.append(_Audited(height, block["hash"], entry, audit.supply))
-            if self._is_chain and hashes.get(height, block["hash"]) != block["hash"] and not is_rewritten:
-                audit.findings[Claim.CHAIN].append(f"block {height}: was rewritten since it was audited")
-                is_rewritten = True
-            if block.get("body") is None:
-                self._pruned_height = max(self._pruned_height, height)
-            elif audit.damaged_height != height:
-                damaged_bodies.discard(height)
-            elif len(damaged_bodies) < FINDINGS_MAX:
-                damaged_bodies.add(height)
-        if _by_check(audit) != findings_before:
-            self._confirm(plant, state, page, may_be_new_chain=is_rewritten and self._may_have_restarted)
-            self._note_damage(_by_check(audit))
-        self._damaged_bodies = damaged_bodies
-        if is_rewritten:
-            self._accounts.retract(len(self._accounts.executed))
-        self._follow(plant, page, entries, is_new=checkpoints is not None)
-
-    def _follow(self, plant: Plant, page: Sequence[Block], entries: Sequence[_Audited], *, is_new: bool) -> None:
-        """Keep the hashes of an audited page, and follow the accounts through it."""
-        hashes = self._replicas.hashes
-        executed_before = len(self._accounts.executed)
-        if entries[0].height == 0:
-            self._accounts.name_columns(page[0].get("body"))
-        for height, digest, entry, supply in entries:
-            if is_new or height in hashes:
-                hashes[height] = digest
-            if is_new:
-                self._accounts.add(height, entry, supply)
-            else:
-                self._accounts.add_old(height, entry)
-        if len(self._accounts.executed) > executed_before and is_contradicted(plant, page):
-            self._accounts.retract(executed_before)
-            raise PlantUnavailableError(_TWO_ANSWERS.format(entries[0].height))
-
-    def _confirm(self, plant: Plant, state: LedgerState, page: Sequence[Block], *, may_be_new_chain: bool) -> None:
-        """Raise `PlantUnavailableError` if the findings in a page may come from a wrong answer, or from two chains."""
-        if page and is_contradicted(plant, page):
-            raise PlantUnavailableError(_TWO_ANSWERS.format(height_of(page[0])))
-        latest = plant.ledger()
-        if latest.last_tick < state.last_tick:  # or this answer is from a replica that is further behind
-            may_be_new_chain |= self._replicas.has_other_chain(plant, latest.tip.height) is not False
-        if may_be_new_chain:
-            raise PlantUnavailableError("the cluster may have been restarted during the audit of its ledger")
-
-    def _note_damage(self, findings: Mapping[str, list[str]]) -> None:
-        self._is_pass_clean = False
-        self._block_damage = _merged(self._block_damage, findings)
+        self._accounts = AccountAudit(self._rules, is_chain=is_chain)
+        self._history: ChainHistory | ListHistory = ListHistory(self._accounts)
+        if is_chain:
+            self._history = ChainHistory(self._accounts, self._replicas, self._rules, newest_first=self._newest_first)
+        self._loss = ""  # the confirmed contradiction of the audited history
+        self._is_absent = False  # whether the ledger has answered that it lacks its routes
+        self._contradicted_s: float | None = None  # since when every answer contradicts it
+        self._restored_height = -1  # that an earlier process has audited
+        self._start_height: int | None = None  # the tip that this process has first seen
 
     def _restore(self, values: Mapping[str, Any]) -> None:
-        first_height = self._rules.rules_from_height
         if "accounts" in values:
             self._start_anew(is_chain=values["accounts"]["is_chain"])
-            self._accounts = AccountAudit.from_plain(values["accounts"], first_height)
-            self._replicas = Replicas(dict(values["hashes"]), values["overdue_height"])
-            self._recheck = self._recheck.from_plain(values["recheck"], self._rules)
-            self._pass_end = values["pass_end"]
-            self._is_pass_clean = values["is_pass_clean"]
-            self._pruned_height = values["pruned_height"]
-        elif values["tip"]:  # a new pass computes the accounts that this format lacks
-            self._replicas = Replicas(dict([values["tip"]]))
-        self._block_damage = values["damage"]
-        self._damaged_bodies = set(values["damaged_bodies"])
-        self._start = self._start.from_plain(values["start"], self._rules)
-        self._unaudited_height = values.get("unaudited_height", 0)
-        if values.get("rules", LedgerSettings().model_dump(mode="json")) != self._rules.model_dump(mode="json"):
-            self._start_with_other_rules()
+            self._accounts.restore(values["accounts"])
+            self._replicas.overdue_height = values["overdue_height"]
+        self._history.restore(values)
+        self._loss = values.get("loss", "")
+        self._is_absent = values.get("is_absent", False)
+        self.acceptances = [Acceptance(*fields) for fields in values.get("acceptances", ())]
+        self._restored_height = -1 if self.height is None else self.height
 
-    def _start_with_other_rules(self) -> None:
-        """Forget what broke the former rules, and audit all blocks by the present ones."""
-        if not self._is_chain:  # no fees apply to it
+    def _is_same_kind(self, state: LedgerState) -> bool:
+        return state.has_chain == isinstance(self._history, ChainHistory)
+
+    def _audit(self, plant: Plant, now_s: float, *, is_whole: bool) -> Generator[None, None, LedgerState]:
+        self.rounds += 1
+        state = self._state = plant.ledger()
+        self._now_s = now_s
+        if not self._is_same_kind(state) and not self.has_begun:
+            self._start_anew(is_chain=state.has_chain)
+        accounts = self._accounts
+        self._replicas.note_height(now_s, max(state.tip.height, -1 if self.height is None else self.height))
+        if self._start_height is None:
+            self._start_height = state.tip.height
+        kinds = "a chain, but a list" if state.has_chain else "a list, but a chain"
+        contradiction: Contradiction | None = Contradiction(f"the ledger is {kinds} was audited", 0)
+        if self._is_same_kind(state):
+            yield from self._read_wallets(plant, state)
+            yield from self._history.follow(plant, state, is_whole=is_whole)
+            contradiction = self._history.contradiction
+        self._judge_history(contradiction, state)
+        if self._loss and self._is_simulated:
+            self._start_anew(is_chain=state.has_chain)
+            return (yield from self._audit(plant, now_s, is_whole=is_whole))
+        if contradiction is not None and contradiction.stops_audit and (self._loss or not contradiction.may_be_lag):
+            accounts.drop_readings()
+        else:
+            moment = Moment(now_s, state.tip.height, self._replicas.overdue_height, self._start_height)
+            yield from accounts.compare(plant, state, moment)
+        self._is_absent = False
+        self.results = check_results.results(
+            self._history, accounts, self.damage, state, doubt=self._doubt(contradiction), trusted=self._trusted()
+        )
+        return state
+
+    def _read_wallets(self, plant: Plant, state: LedgerState) -> Iterator[None]:
+        accounts = self._accounts
+        accounts.has_wallets = state.has_wallets
+        if not state.has_wallets:
             return
-        for claim in RULES:
-            self._block_damage.pop(f"ledger.{claim}", None)
-        if not self._block_damage:
-            self._damaged_bodies.clear()
-        former = self._accounts
-        self._accounts = AccountAudit(is_chain=True, first_height=self._rules.rules_from_height)
-        self._accounts.executed = former.executed
-        self._accounts.columns = former.columns
-        self._start = self._new_audit()
-        self._pass_end = None
-        self._unaudited_height = self.height or 0
+        reading = plant.wallets(with_openings=not accounts.book.is_complete)
+        while not wait([reading], WALLETS_WAIT_S).done:
+            yield
+        accounts.take_wallets(reading.result(), are_static=state.has_static_wallets)
 
+    def _judge_history(self, contradiction: Contradiction | None, state: LedgerState) -> None:
+        """Confirm a contradiction that lasts, unless a replica may still be that far behind."""
+        if contradiction is None:
+            self._loss = ""
+            self._contradicted_s = None
+            self._nodes = len(state.node_tips)
+            return
+        if self._contradicted_s is None:
+            self._contradicted_s = self._now_s
+        is_overdue = contradiction.height <= max(self._replicas.overdue_height, self._restored_height)
+        has_lasted = self._now_s - self._contradicted_s >= CONFIRM_S and (is_overdue or not contradiction.may_be_lag)
+        if not self._loss and (has_lasted or contradiction.is_confirmed):
+            self._loss = contradiction.text
+            if state.has_chain and self.height is not None:
+                nodes = len(state.node_tips)
+                nodes_before = None if self._nodes in {0, nodes} else self._nodes
+                self.replacement = LedgerReplaced(self.height, state.tip.height, nodes, nodes_before)
 
-def _is_checkpoint(block: Block) -> bool:
-    """Whether a round may start at this block: a tick, or any block of a chain that has no ticks."""
-    header = block.get("header")
-    return isinstance(header, Mapping) and (header.get("kind") == "tick" or header.get("tick") == 0)
+    def _doubt(self, contradiction: Contradiction | None) -> str:
+        """Why the accounts can neither pass nor fail; "" if they can."""
+        if self._loss and contradiction is not None and contradiction.stops_audit:
+            return "IACE follows no new entries until the audited history is back, or its loss is accepted"
+        if self._now_s - self.waits_since_s() < BEHIND_S:
+            return ""
+        what = contradiction.text if contradiction is not None else self._accounts.unexplained()
+        return f"the balances and the history have not met for {BEHIND_S:.0f} s" + (f": {what}" if what else "")
 
-
-def _by_check(audit: ChainAudit) -> dict[str, list[str]]:
-    return {f"ledger.{claim}": list(texts) for claim, texts in audit.findings.items() if texts}
-
-
-def _merged(first: Mapping[str, list[str]], second: Mapping[str, list[str]]) -> dict[str, list[str]]:
-    """The findings of both, by the name of the check."""
-    merged = dict(first)
-    for name, texts in second.items():
-        merged[name] = list(dict.fromkeys([*merged.get(name, ()), *texts]))[:FINDINGS_MAX]
-    return merged
+    def _trusted(self) -> list[str]:
+        accepted = (f"what {by} accepted at {at} ({reason})" for by, reason, at, *_ in self.acceptances[-1:])
+        return [*self._accounts.trusted(), *accepted]

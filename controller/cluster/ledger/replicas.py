@@ -24,10 +24,10 @@ class Replicas:
         overdue_height: the ledger had this block `BEHIND_S` ago.
     """
 
-    def __init__(self, hashes: Mapping[int, str] | None = None, overdue_height: int = -1) -> None:
+    def __init__(self, hashes: Mapping[int, str] | None = None) -> None:
         self.hashes = dict(hashes or {})
         self.forked: set[str] = set()
-        self.overdue_height = overdue_height
+        self.overdue_height = -1
         self._heights: deque[tuple[float, int]] = deque()  # the highest known one, at each time since then
         self._ahead: dict[str, LedgerTip] = {}  # tips that the audit has not reached yet, by node
 
@@ -83,7 +83,9 @@ class Replicas:
             text = f"{text}; behind by up to {blocks:,} blocks: {_listed(behind)}"
         return CheckResult(FORK, CheckStatus.PASSED, text, 0, 0, "nodes", evidence)
 
-    def check_lag(self, state: LedgerState, out_of_service: Collection[str], other_lag: str) -> CheckResult:
+    def check_lag(
+        self, state: LedgerState, audited_height: int, out_of_service: Collection[str], other_lag: str
+    ) -> CheckResult:
         """Find the nodes and the answers that lack a block which the ledger had `BEHIND_S` ago."""
         overdue = f"{self.overdue_height:,}, which the ledger had {BEHIND_S:.0f} s ago"
         nodes = {node for node, tip in state.node_tips.items() if tip.height < self.overdue_height}
@@ -91,7 +93,7 @@ class Replicas:
         text = other_lag
         if state.tip.height < self.overdue_height:
             text = f"the ledger's answers end at height {state.tip.height:,}, below {overdue}"
-        elif max(self.hashes, default=-1) < self.overdue_height:
+        elif audited_height < self.overdue_height:
             text = f"the ledger does not serve its history up to height {overdue}, so IACE cannot audit it"
         elif nodes:
             text = f"{len(nodes)} of {len(state.node_tips)} nodes lack block {overdue}: {_listed(nodes)}"

@@ -23,7 +23,7 @@ class SeenIds:
             self._add(digest, height)
 
     def add(self, transaction: str, height: int) -> int | None:
-        """Remember an id. Returns the other height at which it was seen, if there is one."""
+        """Remember an id. Returns the height at which it was seen before, if there is one."""
         digest = blake2b(transaction.encode(errors="surrogatepass"), digest_size=8).digest()
         return self._add(int.from_bytes(digest, signed=True), height)
 
@@ -38,8 +38,7 @@ class SeenIds:
         start = digest % BUCKETS * SLOTS
         digests = self._digests[start : start + SLOTS].tolist()
         if digest in digests:
-            other_height = self._heights[start + digests.index(digest)]
-            return None if other_height == height else other_height
+            return self._heights[start + digests.index(digest)]
         if 0 in digests:
             slot = start + digests.index(0)
         else:

@@ -10,7 +10,7 @@ from contextlib import closing, suppress
 from pathlib import Path
 from typing import NamedTuple
 
-from controller.cluster.ledger.check_results import LEDGER_CHECKS
+from controller.cluster.ledger.check_results import AUDIT_CHECKS
 from controller.cluster.support import FORBIDDEN_PROBES, PROBE_CHECKS, has_done_harm
 from controller.runtime.clock import SystemClock
 from controller.runtime.data_dir import JOURNAL, run_directory, run_numbers
@@ -74,7 +74,13 @@ class StandingFindings:
 
     def note_round(self, failures: Mapping[str, CheckResult]) -> None:
         """Replace the failures of the repeated checks."""
-        self.of_rounds = {name: check.message for name, check in failures.items() if name not in LEDGER_CHECKS}
+        self.of_rounds = {name: check.message for name, check in failures.items() if name not in AUDIT_CHECKS}
+        self._store()
+
+    def accept(self, prefix: str) -> None:
+        """End the findings of the checks whose names begin so."""
+        self._of_phases = {name: failure for name, failure in self._of_phases.items() if not name.startswith(prefix)}
+        self._is_hold_due = False
         self._store()
 
     def refute_by_runs(self, data_dir: Path, plant: str | None) -> None:
@@ -92,7 +98,7 @@ class StandingFindings:
         for check in checks:
             if check.status is CheckStatus.PASSED:
                 self._of_phases.pop(check.name, None)
-            elif check.status is CheckStatus.FAILED and not check.only_reported and check.name not in LEDGER_CHECKS:
+            elif check.status is CheckStatus.FAILED and not check.only_reported and check.name not in AUDIT_CHECKS:
                 self._of_phases[check.name] = _Failure(check.message, SystemClock().wall())
         self._store()
 

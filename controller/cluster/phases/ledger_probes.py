@@ -10,6 +10,7 @@ would do further harm with the next one.
 import math
 from collections import defaultdict
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from dataclasses import replace
 from fractions import Fraction
 
@@ -35,6 +36,7 @@ VOLATILE = frozenset({"timestamp", "time", "replayed", "replay", "duplicate", "i
 NOT_TESTED = CheckResult("", CheckStatus.INCONCLUSIVE, "not tested, since no valid transaction was approved")
 NOT_SHOWN = f"the ledger approved a payment, but its balances do not show that after {LAG_TICKS} ticks"
 _ANY_FEES = LedgerSettings(fee_share=0.0, unchecked=("fees",))  # a list states the fee of each transaction itself
+_COHERENT: dict[str, object] = {"state": {"cs": 1.0}}  # the ledger module of QECS v1.5 refuses a payment without it
 _ADD_FIELDS = "If the ledger needs further fields, add them to [plant.probe_fields]"
 
 _Probe = Callable[[], CheckResult | Ticking[CheckResult]]
@@ -96,13 +98,19 @@ class LedgerProbe:
         self._received: Tokens | None = None  # the receiver's balance after the valid transaction, if it is shown
         self._lag_ticks = 0  # until it was shown
         self._has_stopped_approving = False
+        self._has_static_wallets = False  # then only the audit shows what a transaction has done
 
     def run(self) -> Ticking[list[CheckResult]]:
         """Run the probes. They take ticks only if the ledger's balances lag."""
         checks: tuple[_Probe, ...] = (self._good, self._overdraft, self._replay, self._conflict, self._malformed)
+        probes = dict(zip(PROBES, checks, strict=True))
+        with suppress(PlantError):  # the probes report a ledger that does not answer
+            self._has_static_wallets = self._is_list and self._plant.ledger().has_static_wallets
+        # A replay moves no wallet there, so it comes before an overdraft can stop the probes.
+        order = dict.fromkeys((PROBES[0], "replay", *PROBES) if self._has_static_wallets else PROBES)
         results = {}
-        for name, check in zip(PROBES, checks, strict=True):
-            results[name] = yield from self._run_probe(name, check)
+        for name in order:
+            results[name] = yield from self._run_probe(name, probes[name])
         if results["replay"].status is CheckStatus.PASSED and not self._session.offers(Capability.LEDGER):
             replay = results["replay"]
             if all(result.status is CheckStatus.PASSED for result in results.values()):
@@ -114,8 +122,10 @@ class LedgerProbe:
             for name in PROBES[1:]:
                 if results[name].status is CheckStatus.PASSED:
                     results[name] = _inconclusive("a refusal proves nothing while valid transactions are refused too")
-        named_results = zip(PROBE_CHECKS, results.values(), strict=True)
-        return [replace(result, name=name, required=self._required) for name, result in named_results]
+        named_results = zip(PROBE_CHECKS, map(results.__getitem__, PROBES), strict=True)
+        return [
+            replace(result, name=name, required=self._required and result.required) for name, result in named_results
+        ]
 
     def undo(self) -> None:
         """Pay back what the probes have moved; if that is refused, a few tokens remain, without a report."""
@@ -162,7 +172,7 @@ class LedgerProbe:
 
     def _judge_good(self, answer: CommitAnswer) -> Ticking[CheckResult]:
         """An approval must name its transaction, and transfer the exact amount."""
-        if self._session.offers(Capability.LEDGER):
+        if self._shows_balances():
             self._received = yield from awaited_balance(self._session, self._receiver, self._is_still_empty)
         coherence = answer.body.get("C_system")
         balance = self._received
@@ -208,6 +218,10 @@ class LedgerProbe:
             evidence = {"first": dict(first.body), "again": dict(repeated.body)}
             return replace(_judged("an identical replay got a different answer than the first time"), evidence=evidence)
         text = f"refused: {repeated.reason}" if repeated.is_refused else "same answer"
+        if self._has_static_wallets:
+            return CheckResult(
+                "", CheckStatus.SKIPPED, f"{text}; ledger.repeats says whether it was executed again", required=False
+            )
         if self._received is None:
             return _judged("", text, None, self._credited)
         for _ in range(2 * self._lag_ticks):  # a second execution would show as late as the first
@@ -270,7 +284,10 @@ class LedgerProbe:
 
     def _balance(self, account: str) -> Tokens | None:
         """The balance of an account; None if the plant does not show its ledger."""
-        return self._plant.balance(account) if self._session.offers(Capability.LEDGER) else None
+        return self._plant.balance(account) if self._shows_balances() else None
+
+    def _shows_balances(self) -> bool:
+        return self._session.offers(Capability.LEDGER) and not self._has_static_wallets
 
     def _pay(self, step: str, sender: str, receiver: str, amount: int) -> CommitAnswer:
         answer = self._plant.commit(self._transaction(step, sender, receiver, amount))
@@ -281,7 +298,8 @@ class LedgerProbe:
         return answer
 
     def _transaction(self, step: str, sender: str, receiver: str, amount: int) -> dict[str, object]:
-        return probe_transaction(self._session, f"{self._name}/{step}", sender, receiver, amount)
+        transaction = probe_transaction(self._session, f"{self._name}/{step}", sender, receiver, amount)
+        return _COHERENT | transaction if self._has_static_wallets else transaction
 
 
 def _attempt(probe: _Probe) -> Ticking[CheckResult]:

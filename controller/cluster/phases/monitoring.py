@@ -11,25 +11,23 @@ from collections import Counter, deque
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 
-from controller.cluster.ledger.check_results import LEDGER_CHECKS
-from controller.cluster.ledger.ledger_audit import LedgerAuditor
+from controller.cluster.ledger.check_results import AUDIT_CHECKS, summary_of
+from controller.cluster.ledger.kept_audit import KeptAudit
 from controller.cluster.ledger.replicas import REPLICATION
 from controller.cluster.ledger.wash_trades import WashTradeDetector
 from controller.cluster.phases.findings import StandingFindings
-from controller.cluster.phases.transaction_security import BALANCE_TICKS, awaiting_balances
+from controller.cluster.phases.transaction_security import awaiting_balances, is_audited, pause_between_looks
 from controller.cluster.phases.unchecked import unchecked
-from controller.config.ledger_settings import LedgerSettings
 from controller.loop.loop import ProcessedTick
 from controller.loop.phases.follower import Follower
-from controller.loop.phases.session import Session, Ticking, modules, stream, ticks
+from controller.loop.phases.session import Session, Ticking, modules, stream
 from controller.runtime.plant import Plant
 from controller.views.report.progress import RunConsole
 from controller.views.report.run_record import RunRecord
-from metrics.errors import PlantError
-from metrics.export.snapshot import RepeatedChecks
+from metrics.errors import IaceError, PlantError
+from metrics.export.snapshot import LEDGER_PREFIX, RepeatedChecks
 from metrics.kpi import KpiStatus
-from metrics.observation import Capability
-from state.exit_codes import NO_RESULT, CheckResult, CheckStatus, PhaseResult
+from state.exit_codes import NO_RESULT, TAKEN_ON_TRUST, CheckResult, CheckStatus, PhaseResult
 from state.healing.gate import PLANT_SAFE_MIN
 from state.machine.event import Phase
 
@@ -37,7 +35,6 @@ ROUND_TICKS = 10  # between two rounds; fewer if they take longer than `ROUND_S`
 ROUND_S = 10.0
 TURN_S = 0.1  # real time after which a round lets the next tick pass
 RECHECK_SHARE = 0.01  # of a core, for the older blocks
-STORE_ROUNDS = 6  # between two writes of the audit's progress; damage is written immediately
 FAILED_ROUNDS = 3  # in a row before a module, the stream or the replication has failed
 PACED_INTERVAL_MIN_S = 0.5  # a busy machine alone delays ticks that are faster than this
 WASH_TRADES_TICKS = 300  # after the last wash trade, until a daemon no longer reports them
@@ -46,6 +43,7 @@ FINAL_ATTEMPTS = 3
 
 MODULES = "plant.modules"
 ALARM = "plant.alarm"
+AUDIT = "plant.audit"
 STREAM = "stream.cadence"
 WASH_TRADES = "ledger.wash_trades"
 OLDER_BLOCKS = "ledger.older_blocks"
@@ -58,10 +56,8 @@ class ClusterMonitor(Follower):
     Args:
         plant: returns the cluster's own adapter: a module that fails says nothing about its measurements.
         record, console: get the results that change.
-        stored: the audit of an earlier process, see `LedgerAuditor`.
-        store: keeps the audit for the next process; None in a run.
+        audit: of the ledger.
         findings: keeps the other failed checks; None in a run.
-        rules: of the ledger; None for the defaults.
 
     Attributes:
         auditor: audits the ledger, also for Phase II.
@@ -72,20 +68,16 @@ class ClusterMonitor(Follower):
         plant: Callable[[], Plant],
         record: RunRecord,
         console: RunConsole,
-        stored: str | None = None,
-        store: Callable[[str], None] | None = None,
+        audit: KeptAudit,
         findings: StandingFindings | None = None,
-        *,
-        rules: LedgerSettings | None = None,
     ) -> None:
         self.findings = findings
-        self.auditor = LedgerAuditor(stored, rules, newest_first=store is not None)
+        self.auditor = audit.auditor
+        self._audit = audit
         self._plant = plant
         self._record = record
         self._console = console
-        self._store = store
-        self._stored_damage = dict(self.auditor.damage)
-        self._rounds = 0
+        self._store_problem = ""  # why the audit could not be stored, so that this is said once
         self._round_started_at = time.monotonic()
         self._round: Iterator[None] | None = None  # in progress
         self._ticks: list[ProcessedTick] = []  # the last one before the latest round, and those since
@@ -99,7 +91,8 @@ class ClusterMonitor(Follower):
         self._ticks_since_wash = 0
         self._alarms = deque[str](maxlen=ROUND_TICKS)  # of the latest ticks; "" for one without
         self._alarm = ""  # the one that is reported
-        self._update_failures()
+        if findings is not None:  # a run looks first whether the ledger is right again
+            self._update_failures()
         self._publish_damage()
 
     @property
@@ -114,6 +107,8 @@ class ClusterMonitor(Follower):
             failures = self.findings.of_phases | failures
         if self._alarm:
             failures[ALARM] = self._alarm
+        if unreadable := self.auditor.unreadable:
+            failures[AUDIT] = unreadable
         passed = [name for name, result in self._latest.items() if result.status is CheckStatus.PASSED]
         unjudged = {name: result.message for name, result in self._latest.items() if result.status in NO_RESULT}
         reasons = {name: why for name, why in (self._unchecked | unjudged).items() if name not in (*passed, *failures)}
@@ -130,6 +125,27 @@ class ClusterMonitor(Follower):
             unchecked=reasons,
         )
 
+    def acceptable_findings(self) -> str:
+        """What is wrong with the ledger, by its audit and by its probes."""
+        others = [text for name, text in self.checks().ledger_failures.items() if name not in AUDIT_CHECKS]
+        return summary_of([*self.auditor.acceptable(), *others])
+
+    def accept_findings(self, by: str, reason: str) -> None:
+        """End these findings. Those that go on, such as a fork, are made again."""
+        self._audit.accept(by, reason, self.acceptable_findings())
+        if self.findings is not None:
+            self.findings.accept(LEDGER_PREFIX)
+        self._wash_trades = None
+        self._round = None
+        self._latest = {name: result for name, result in self._latest.items() if name not in AUDIT_CHECKS}
+        self._update_failures()
+        self._publish_damage()
+        self._store_when_due()
+
+    def flush(self) -> None:
+        """Store the audit. The process must go on ending if that fails."""
+        self._store(self._audit.store, must_succeed=False)
+
     def interrupt(self) -> None:
         """Forget what has passed, because the cluster is out of sight; failures remain."""
         self.auditor.interrupt()
@@ -144,9 +160,7 @@ class ClusterMonitor(Follower):
         self._note_alarm(tick)
         self._record.forked = self.auditor.forked
         self._publish_damage()
-        if self.auditor.replacement is not None:
-            session.loop.submit(self.auditor.replacement)
-            self.auditor.replacement = None
+        self._audit.report(session)
         if session.loop.governor.state.phase in (Phase.PHASE_I, Phase.PHASE_II):  # they make these checks themselves
             self._round = None
             self._ticks = []
@@ -165,17 +179,31 @@ class ClusterMonitor(Follower):
         self._round = None
 
     def phase_ended(self, result: PhaseResult) -> None:
-        """Keep the findings of a daemon's phase, and drop those that it has refuted."""
+        """Keep the findings of a phase, and drop those that it has refuted."""
         if self.findings is not None:
             self.findings.note_phase(result)
+        if result.phase is Phase.PHASE_II:
+            self._store(self._audit.store)
         self._publish_damage()
 
     def finish(self, session: Session) -> Ticking[None]:
         """Check once more, up to the ledger's tip, before the verdict of a run; what does not answer is retried."""
         yield from self._check_finally(session)
         for _ in awaiting_balances(session, self.auditor):
-            yield from ticks(BALANCE_TICKS)
+            yield from pause_between_looks(session)
             yield from self._check_finally(session)
+        self._revise_audit(session)
+        self._store(self._audit.store)
+
+    def _revise_audit(self, session: Session) -> None:
+        """Let the verdict have the doubts that have come up since Phase II, and all that was taken on trust."""
+        for result in map(session.apply_acceptance, self._latest.values()):
+            if result.name not in AUDIT_CHECKS or result.name in self._failures:
+                continue
+            if result.status is CheckStatus.INCONCLUSIVE and result.required:
+                self._revise([result])
+            elif TAKEN_ON_TRUST in result.evidence:
+                self._replace_result(result)
 
     def _check_finally(self, session: Session) -> Ticking[None]:
         for attempt in range(FINAL_ATTEMPTS):
@@ -210,7 +238,7 @@ class ClusterMonitor(Follower):
         self._ticks = observed[-1:]
         results: list[CheckResult] = []
         try:
-            if session.offers(Capability.LEDGER):
+            if is_audited(session, self.auditor):
                 had_unaudited = bool(self.auditor.unaudited)
                 yield from self.auditor.audit_round(session.plant, session.loop.now_s, self._recheck_s(session))
                 if had_unaudited and not self.auditor.unaudited:
@@ -220,8 +248,7 @@ class ClusterMonitor(Follower):
                 out_of_service = set(topology.nodes).difference(session.serving()) if topology else set()
                 results += self.auditor.lag(session.loop.now_s, out_of_service)
         except PlantError as error:
-            self.auditor.interrupt()
-            results += [CheckResult(name, CheckStatus.ERROR, str(error)) for name in LEDGER_CHECKS]
+            results += self.auditor.errors(error)
             results.append(CheckResult(MODULES, CheckStatus.FAILED, f"ledger offline: {error}"))
         else:
             results.append(modules(session))
@@ -229,11 +256,11 @@ class ClusterMonitor(Follower):
             is_paced = session.info.interval_s >= PACED_INTERVAL_MIN_S
             info = session.info if is_paced else replace(session.info, interval_s=0.0)
             results.append(stream(replace(session, info=info), observed))
+        self._latest = {name: result for name, result in self._latest.items() if name not in AUDIT_CHECKS}
         for result in results:
             self._latest[result.name] = result
             has_failed = result.status is CheckStatus.FAILED
             self._failed_rounds[result.name] = self._failed_rounds[result.name] + 1 if has_failed else 0
-        self._rounds += 1
         self._update_failures()
         self._unchecked = unchecked(session)
         self._store_when_due()
@@ -278,7 +305,7 @@ class ClusterMonitor(Follower):
         failures = {result.name: result for result in self.auditor.failures()}
         if self._wash_trades is not None:
             failures[WASH_TRADES] = self._wash_trades
-        if self._store is None:
+        if self.findings is None:
             failures |= {name: result for name, result in previous.items() if name not in _PHASE_OF}
         for name in _PHASE_OF:
             latest = self._latest.get(name)
@@ -292,22 +319,37 @@ class ClusterMonitor(Follower):
         self._revise([*new_failures, *ended])
 
     def _revise(self, results: Sequence[CheckResult]) -> None:
-        """Replace the results of the same checks in the latest result of their phase."""
-        phases = self._record.phases
+        """Say these results, and put them into the record."""
         for result in results:
             phase = _PHASE_OF.get(result.name, Phase.PHASE_II)
             self._console.say(f"{phase} check {result.name} {result.ending}: {result.message}")
-            index = max((index for index, ended in enumerate(phases) if ended.phase is phase), default=None)
-            if index is None:  # an earlier process has run the phase
-                phases.append(PhaseResult(phase, (result,)))
-            else:
-                checks = {check.name: check for check in (*phases[index].checks, result)}
-                phases[index] = replace(phases[index], checks=tuple(checks.values()))
+            self._replace_result(result)
+
+    def _replace_result(self, result: CheckResult) -> None:
+        """Replace the result of the same check in the latest result of its phase."""
+        phases = self._record.phases
+        phase = _PHASE_OF.get(result.name, Phase.PHASE_II)
+        index = max((index for index, ended in enumerate(phases) if ended.phase is phase), default=None)
+        if index is None:  # an earlier process has run the phase
+            phases.append(PhaseResult(phase, (result,)))
+        else:
+            checks = {check.name: check for check in (*phases[index].checks, result)}
+            phases[index] = replace(phases[index], checks=tuple(checks.values()))
 
     def _store_when_due(self) -> None:
         if self.findings is not None:
             self.findings.note_round(self._failures)
-        damage = self.auditor.damage
-        if self._store is not None and (damage != self._stored_damage or self._rounds % STORE_ROUNDS == 0):
-            self._store(self.auditor.stored())
-            self._stored_damage = dict(damage)
+        self._store(self._audit.store_when_due)
+
+    def _store(self, store: Callable[[], None], *, must_succeed: bool = True) -> None:
+        """A run fails if it cannot store the audit. A daemon says so, governs on, and tries again in the next round."""
+        try:
+            store()
+        except IaceError as error:
+            if must_succeed and self.findings is None:
+                raise
+            if str(error) != self._store_problem:
+                self._console.say(
+                    f"the audit of the ledger is not stored, so a restart would lose its findings: {error}"
+                )
+            self._store_problem = str(error)

@@ -3,11 +3,12 @@
 import math
 import time
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from dataclasses import replace
 
-from controller.cluster.ledger.account_book import CONFIRM_S
-from controller.cluster.ledger.check_results import LEDGER_CHECKS, NO_HASHES
+from controller.cluster.ledger.check_results import LEDGER_CHECKS, NO_HASHES, STATIC_WALLETS
 from controller.cluster.ledger.ledger_audit import LedgerAuditor
+from controller.cluster.ledger.replicas import BEHIND_S
 from controller.cluster.phases.duration import TRANSACTIONS_TICKS, transactions_ticks
 from controller.cluster.phases.findings import StandingFindings
 from controller.cluster.phases.ledger_probes import LedgerProbe
@@ -19,13 +20,14 @@ from controller.loop.phases.session import NOT_PUBLISHED, Session, Ticking, judg
 from metrics.errors import PlantError
 from metrics.observation import Capability
 from metrics.time_text import duration
-from state.exit_codes import CheckResult, CheckStatus, PhaseResult
+from state.exit_codes import TAKEN_ON_TRUST, CheckResult, CheckStatus, PhaseResult
 from state.governor_inputs import ProbeEnded, ProbeIntended
 from state.machine.event import Phase
 
 SPIKE_FACTOR = 2.0  # times the limit of ΔH, which healthy clusters of 10 nodes exceed by up to two thirds
 SPIKE_TICKS = 3  # with N = 5 a healthy system may have a single one
-BALANCE_TICKS = 5  # between two looks at a balance that a run waits for
+LOOK_S = 5.0  # between two looks at a balance that a run waits for
+ATTEMPTS = 3  # of an audit whose ledger stops answering
 PROGRESS_S = 5.0  # of a long audit, after which it says how far it is, and a real cluster's ticks are read
 
 
@@ -41,6 +43,22 @@ def transactions(
         checks.append(session.may_recover(_entropy(session, observed)))
     if session.expects("action_cost"):
         checks.append(_action_cost(session, observed))
+    return _phase_result(session, checks, started_s, findings)
+
+
+def ledger_alone(session: Session, auditor: LedgerAuditor | None = None) -> Ticking[PhaseResult]:
+    """Run the phase without its KPIs. A ledger that cannot be audited leaves it undecided."""
+    started_s = session.loop.now_s
+    checks = yield from _live_ledger(session)
+    audits = yield from _audits(session, auditor)
+    if all(check.status is CheckStatus.SKIPPED for check in audits):
+        audits = [replace(check, required=True) for check in audits]
+    return _phase_result(session, [*checks, *audits], started_s)
+
+
+def _phase_result(
+    session: Session, checks: Sequence[CheckResult], started_s: float, findings: StandingFindings | None = None
+) -> PhaseResult:
     has_executed = any(map(has_done_harm, checks)) or bool(findings and findings.unreported_executions())
     results = tuple(map(session.apply_acceptance, checks))
     return PhaseResult(Phase.PHASE_II, results, started_s, session.loop.now_s, needs_operator=has_executed)
@@ -78,51 +96,78 @@ def _live_ledger(session: Session, findings: StandingFindings | None = None) -> 
 
 def _audits(session: Session, auditor: LedgerAuditor | None = None) -> Ticking[list[CheckResult]]:
     """Audit the ledger up to its tip at the start of the audit; a long chain takes several ticks."""
-    if reason := unavailable(session).get(LEDGER_CHECKS[0]):
-        return [_skipped(name, reason) for name in LEDGER_CHECKS]
     auditor = auditor or LedgerAuditor(rules=session.config.ledger)
+    if not is_audited(session, auditor):
+        return [_skipped(name, unavailable(session)[name]) for name in LEDGER_CHECKS]
+    for _ in range(ATTEMPTS - 1):
+        with suppress(PlantError):
+            return (yield from _audit_once(session, auditor))
+        auditor.interrupt()
+        yield from pause_between_looks(session)
+    try:
+        return (yield from _audit_once(session, auditor))
+    except PlantError as error:
+        return auditor.errors(error)
+
+
+def _audit_once(session: Session, auditor: LedgerAuditor) -> Ticking[list[CheckResult]]:
+    """The results of an audit; `PlantError` if the ledger stops answering."""
     turn_s = min(session.turn_s, PROGRESS_S) if session.info.real_time else session.turn_s
     started_s = began_s = reported_s = time.monotonic()
-    try:
-        for _ in auditor.audit_all(session.plant, session.loop.now_s):
-            if not session.daemon and time.monotonic() - reported_s > PROGRESS_S:
-                reported_s = time.monotonic()
-                session.console.say(_progress_text(*auditor.progress, reported_s - started_s))
-            if time.monotonic() - began_s > turn_s:
+    for _ in auditor.audit_all(session.plant, session.loop.now_s):
+        if not session.daemon and time.monotonic() - reported_s > PROGRESS_S and auditor.progress[0]:
+            reported_s = time.monotonic()
+            name = "blocks" if session.info.has_chain else "entries"
+            session.console.say(_progress_text(*auditor.progress, name, reported_s - started_s))
+        if time.monotonic() - began_s > turn_s:
+            yield
+            while session.loop.backlog:  # process the waiting ticks in the same turn
                 yield
-                while session.loop.backlog:  # process the waiting ticks in the same turn
-                    yield
-                began_s = time.monotonic()
-        results = auditor.results
-        audited = auditor.audited
-        for _ in () if session.daemon else awaiting_balances(session, auditor):
-            yield from ticks(BALANCE_TICKS)
-            list(auditor.audit_round(session.plant, session.loop.now_s))
-            # The first results say what was covered, and the later ones know more of the balances.
-            results = [
-                later if later.status is CheckStatus.FAILED or first.status is CheckStatus.INCONCLUSIVE else first
-                for first, later in zip(results, auditor.results, strict=True)
-            ]
-    except PlantError as error:
-        return [CheckResult(name, CheckStatus.ERROR, str(error)) for name in LEDGER_CHECKS]
+            began_s = time.monotonic()
+    results = {result.name: result for result in auditor.results}
     later = "; the older ones follow while IACE governs" if auditor.unaudited else ""
     if session.info.has_chain:
-        session.console.say(f"audited the ledger's blocks: {audited}{later}")
+        session.console.say(f"audited the ledger's blocks: {auditor.audited}{later}")
     else:
-        session.console.say(f"audited the ledger's transactions: {audited}; {NO_HASHES}")
-    return results
+        limit = STATIC_WALLETS if auditor.has_static_wallets else NO_HASHES
+        session.console.say(f"audited the ledger's transactions: {auditor.audited}; {limit}")
+    for _ in () if session.daemon else awaiting_balances(session, auditor):
+        yield from pause_between_looks(session)
+        list(auditor.audit_round(session.plant, session.loop.now_s))
+        for result in auditor.results:
+            # The first pass of a chain says what was covered, and the later ones know more of the balances.
+            is_same = result.status is results.get(result.name, result).status is CheckStatus.PASSED
+            if not is_same or TAKEN_ON_TRUST in result.evidence or not session.info.has_chain:
+                results[result.name] = result
+    return list(results.values())
+
+
+def is_audited(session: Session, auditor: LedgerAuditor) -> bool:
+    """Whether the plant must show its ledger. One that was audited before cannot end that by hiding it."""
+    return session.offers(Capability.LEDGER) or auditor.has_begun
 
 
 def awaiting_balances(session: Session, auditor: LedgerAuditor) -> Iterator[None]:
-    """Yield while a balance that was reported by now is not judged, so that a run does not pass with an open doubt."""
+    """Yield while a doubt from before now is open, or a finding is about to end. After that, a doubt is a result."""
     started_s = session.loop.now_s
-    while auditor.waits_since_s() <= started_s and session.loop.now_s - started_s < 2 * CONFIRM_S:
+    while session.loop.now_s - started_s < BEHIND_S:
+        if auditor.waits_since_s() > started_s and not auditor.is_recovering():
+            return
         yield
 
 
-def _progress_text(blocks: int, total: int, elapsed_s: float) -> str:
-    remaining = f", about {duration(elapsed_s * (total - blocks) / blocks)} to go" if blocks else ""
-    return f"auditing the ledger: {blocks:,} of {total:,} blocks{remaining}"
+def pause_between_looks(session: Session) -> Ticking[None]:
+    """Wait for `LOOK_S`, however often the plant ticks, unless its time stands still."""
+    loop = session.loop
+    started_s = loop.now_s
+    yield
+    while started_s < loop.now_s < started_s + LOOK_S or loop.backlog:
+        yield
+
+
+def _progress_text(blocks: int, total: int, name: str, elapsed_s: float) -> str:
+    remaining = duration(elapsed_s * max(0, total - blocks) / blocks)
+    return f"auditing the ledger: {blocks:,} of {total:,} {name}, about {remaining} to go"
 
 
 def _entropy(session: Session, observed: Sequence[ProcessedTick]) -> CheckResult:

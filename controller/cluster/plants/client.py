@@ -95,6 +95,21 @@ class Client:
         answer = self._send_unless_missing(route, route.path, ends_s, None)
         return None if answer.status in _MISSING else self._value(route, answer, str(route))
 
+    def is_absent(self, route: contract.Route[contract.Message], ends_s: float, **arguments: object) -> bool:
+        """Whether a route answers 404. Any other failure may pass, so it says nothing about the route."""
+        try:
+            answer = self._send(route.method, _target(route, arguments), ends_s, None, repeatable=True)
+        except PlantError:
+            return False
+        return answer.status == HTTPStatus.NOT_FOUND
+
+    def body(self, route: contract.Route[contract.Message], ends_s: float) -> bytes:
+        """The answer of a route as it was sent; errors as for `ask`."""
+        answer = self._send(route.method, route.path, ends_s, None, repeatable=True)
+        if answer.status not in _SUCCESSES:
+            raise self._error(answer, str(route), route.capability)
+        return answer.body
+
     def forget_missing(self) -> None:
         """Ask every route again at its next use."""
         self._missing.clear()

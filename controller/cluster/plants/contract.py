@@ -27,7 +27,7 @@ from pydantic import (
     model_validator,
 )
 
-from controller.cluster.ledger.amounts import exact
+from controller.cluster.ledger.amounts import exact, to_units
 from controller.runtime import plant
 from metrics.kpi import CATALOGUE
 from metrics.observation import Capability, Floats
@@ -43,6 +43,8 @@ KPIS_MAX = 1000
 TRIALS = "trials"  # the capability of ending a trial of parameters with the controller's lease
 TRANSACTIONS = "transactions"  # the capability of a ledger that is a list, and no chain
 ALL_BALANCES = "wallets"  # that of a chain which has `GET /wallets` too
+QECS_TOKENS = ("FLX", "CHR", "PSY", "ATR", "RES")  # the first is meant where none is named
+QECS_BALANCES = {f"{token.lower()}_balance": token for token in QECS_TOKENS}  # by their fields in a wallet
 ONLY_CLUSTER = "cluster"  # the name of the cluster if a server names none
 # A context of validation. It also rejects what governing would take as an unknown value, or reject only later.
 THOROUGH = "thorough"
@@ -115,6 +117,22 @@ def _unchanged_block(block: object, validate: ValidatorFunctionWrapHandler, info
     return block
 
 
+def _unchanged_entry(entry: object, validate: ValidatorFunctionWrapHandler, info: ValidationInfo) -> object:
+    """One transaction that cannot be read must not spoil its page."""
+    if info.context == THOROUGH:
+        validate(entry)
+    return entry
+
+
+def _upper_case(value: object) -> object:
+    return value.upper() if isinstance(value, str) else value
+
+
+def _qecs_token(value: object) -> object:
+    """Other ledgers have other things in a field named `token`."""
+    return _upper_case(value) if _upper_case(value) in QECS_TOKENS else None
+
+
 def _require_indices(name: str, indices: list[int], count: int, limit: int) -> None:
     if len(indices) != count or max(indices, default=-1) >= limit:
         raise MemberError(f"{name} should have an index below {limit} for each of the {count} nodes")
@@ -128,6 +146,7 @@ def _describe_kpis(schema: dict[str, Any]) -> None:
 Whole = Annotated[int, Field(ge=0, le=WHOLE_MAX)]
 Tokens = Annotated[int, Field(ge=-WHOLE_MAX, le=WHOLE_MAX)]  # a negative amount is a finding of the audit
 Amount = Annotated[plant.Tokens, PlainValidator(exact, json_schema_input_type=float | str)]
+Units = Annotated[int, PlainValidator(to_units, json_schema_input_type=float | str)]
 Wholes = Annotated[list[Whole], Field(fail_fast=True)]
 Names = Annotated[list[str], Field(max_length=NODES_MAX, fail_fast=True), AfterValidator(_distinct)]
 Readings = Annotated[Floats, PlainValidator(_readings, json_schema_input_type=list[float | None])]
@@ -465,24 +484,67 @@ class Account(Message):
     balance: Amount
 
 
+class Leg(Message):
+    """What one account gains by a transaction."""
+
+    account: str | None
+    """Null for tokens that are minted or burned."""
+    amount: Units
+    """Negative for a loss."""
+    asset: str | int | None = None
+    """If it differs from the transaction's."""
+
+
 class ListedTransaction(Message):
-    """A transaction in the ledger's list. Amounts are numbers or texts of digits, and may have decimals."""
+    """A transaction in the ledger's list. It has either `postings`, or `sender`, `receiver` and `amount`.
+
+    Amounts are numbers or texts of digits, and may have decimals.
+    """
 
     id: str | int
-    sender: str | None
+    sender: str | None = None
     """Null if the tokens are minted."""
-    receiver: str | None
+    receiver: str | None = None
     """Null if the tokens are burned."""
-    amount: Amount
-    debited: Amount | None = None
-    """What the sender has lost, if a fee makes that differ from the amount."""
-    credited: Amount | None = None
-    """What the receiver has gained, if a fee makes that differ from the amount."""
-    status: Literal["APPROVED", "REJECTED"] = "APPROVED"
-    """A rejected transaction has moved nothing."""
+    amount: Units = 0
+    debited: Units | None = None
+    """What the sender has lost, if a fee makes that more than the amount."""
+    credited: Units | None = None
+    """What the receiver has gained, if a fee makes that less than the amount."""
+    postings: list[Leg] | None = None
+    """Those of each asset must add up to 0."""
+    asset: str | int | None = None
+    """What is paid, if the ledger has several assets."""
+    token: Annotated[str | None, BeforeValidator(_qecs_token)] = Field(
+        default=None, validation_alias=AliasChoices("token", "token_type")
+    )
+    """One of FLX, CHR, PSY, ATR and RES, in place of `asset`. It may also be named `token_type`."""
+    status: Annotated[
+        Literal["APPROVED", "REJECTED", "PENDING", "FAILED", "REVERSED"], BeforeValidator(_upper_case)
+    ] = "APPROVED"
+    """A rejected transaction has moved nothing, a pending one nothing yet, and a failed one only its fee.
+
+    A reversed one counts as approved, since a later one undoes it.
+    """
+    fee: Any = None
+    """What a failed transaction has cost its sender."""
+    reverses: str | int | None = None
+    """The id of the transaction that this one undoes. Its amount may then be negative."""
+
+    @model_validator(mode="after")
+    def _check_payment(self) -> Self:
+        for name in () if self.postings is not None else ("sender", "receiver", "amount"):
+            if name not in self.model_fields_set:
+                raise MemberError(f"{name} is missing")
+        if self.status == "FAILED" and self.fee is not None:
+            try:
+                to_units(self.fee)
+            except ValueError as error:
+                raise MemberError(f"fee {error}") from None
+        return self
 
 
-_Listed = Annotated[list[Annotated[ListedTransaction, WrapValidator(_unchanged_block)]], Field(fail_fast=True)]
+_Listed = Annotated[list[Annotated[ListedTransaction, WrapValidator(_unchanged_entry)]], Field(fail_fast=True)]
 
 
 class TransactionPage(Message):
@@ -496,13 +558,24 @@ class TransactionPage(Message):
     """Up to `limit` of them."""
 
 
-class Wallet(Message):
-    """An account."""
+class CommitLog(Message):
+    """The ledger module of QECS v1.5."""
 
-    balance: Amount = Field(validation_alias=AliasChoices("balance", "flx_balance"))
-    """It may also be named `flx_balance`."""
+    transactions: list[Any] | None = None
+    """All commits. Each has its request in `tx_data`, with `sender`, `recipient` or `receiver`, `amount` and `id`."""
+
+
+class Wallet(Message):
+    """An account. It has `balance` or `balances`."""
+
+    balance: Amount | None = Field(default=None, validation_alias=AliasChoices("balance", "flx_balance"))
+    """It may also be named `flx_balance`, and stand beside `chr_balance` and those of the other tokens of QECS."""
+    balances: dict[str, Amount] = {}
+    """The balance of each asset, by its name."""
     opening_balance: Amount | None = None
     """The balance before transaction 0. Without it, IACE takes the first balances that it sees on trust."""
+    opening_balances: dict[str, Amount] = {}
+    """The opening balance of each asset, by its name."""
 
 
 class Wallets(Message):
@@ -669,17 +742,20 @@ TRANSACTION_LIST = Route(
     query={"from": "The number of the first transaction.", "limit": "The most transactions to return."},
 )
 WALLETS = Route("GET", "/wallets", Step.AUDIT, TRANSACTIONS, "Read all balances", Wallets)
+COMMIT_LOG = Route(
+    "GET", "/ledger", Step.OPTIONAL, None, "Read the commits of QECS v1.5, if its list is empty", CommitLog
+)
 HOLD = Route("PUT", "/controller", Step.OPTIONAL, None, "Take, renew or end the lease", Message, LeaseWrite)
 CONTROLLER = Route("GET", "/controller", Step.OPTIONAL, None, "Read the lease", Controller)
 KEEP = Route("POST", "/parameters/keep", Step.OPTIONAL, TRIALS, "Keep the parameters on trial", Message, Write)
 FAULTS = Route("POST", "/faults", Step.OPTIONAL, Capability.FAULTS, "Start or end a test fault", Message, FaultWrite)
 
 PRUNED_ROUTES = (BLOCKS, TRANSACTION_LIST)  # these may answer HTTP 410 for what is gone
-EXACT_ROUTES = (TRANSACTION_LIST, WALLETS, TIPS, ACCOUNT)  # their numbers are amounts, which a float would round
+EXACT_ROUTES = (TRANSACTION_LIST, COMMIT_LOG, WALLETS, TIPS, ACCOUNT)  # a float would round their amounts
 ROUTES: tuple[Route[Message], ...] = (
     *(CURVATURE, STATUS, COMMIT),
     *(PARAMETERS, APPLY),
     *(CAPABILITIES, NODES, OBSERVATIONS, ISOLATIONS, ISOLATE, RESTORE),
     *(TRANSACTION_LIST, WALLETS, TIPS, BLOCKS, ACCOUNT),
-    *(HOLD, CONTROLLER, KEEP, FAULTS),
+    *(HOLD, CONTROLLER, KEEP, FAULTS, COMMIT_LOG),
 )

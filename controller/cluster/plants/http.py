@@ -11,19 +11,23 @@ connection; a commit may not, and is sent once.
 import logging
 import time
 from collections.abc import Callable, Collection, Mapping, Sequence
+from concurrent.futures import Future
 from contextlib import suppress
 from dataclasses import asdict, replace
 from typing import cast
 
+from controller.cluster.ledger.amounts import tokens
 from controller.cluster.plants import contract, wire
 from controller.cluster.plants.client import Client, PermissionRefusedError, PrunedError
 from controller.cluster.plants.feeds import FigureFeed, NodeFeed
-from controller.cluster.plants.listed_ledger import ListedLedger, read_wallets
+from controller.cluster.plants.listed_ledger import ListedLedger
 from controller.cluster.plants.parameter_reader import ParameterReader
+from controller.cluster.plants.wallet_reader import WalletReader
 from controller.runtime.endpoint import Headers, Token
 from controller.runtime.http_client import ANSWER_MAX_BYTES
 from controller.runtime.leadership.plant_lease import Claim, LeaseKeeper, PlantHeldError
-from controller.runtime.plant import SILENT_TICKS, CommitAnswer, LedgerState, Plant, PlantInfo, Tokens, Wallet
+from controller.runtime.ledger_values import EntryPage, Wallets
+from controller.runtime.plant import SILENT_TICKS, CommitAnswer, LedgerState, Plant, PlantInfo, Tokens
 from metrics.errors import NotPermittedError, PlantError, PlantRefusedError, PlantUnavailableError, UnsupportedError
 from metrics.observation import Capability, NodeId, Observation
 from metrics.parameters import Parameters
@@ -67,6 +71,8 @@ class HttpPlant(Plant):
         self._deadline_s = deadline_s
         self._monotonic_s = monotonic_s
         self._client = Client(url, token, headers, is_thorough=is_thorough)
+        self._wallet_client = Client(url, token, headers)
+        self._wallet_reader = WalletReader(self._wallet_client, deadline_s)
         self._info: PlantInfo | None = None
         self._has_trials = False
         self._has_wallets = False
@@ -100,6 +106,9 @@ class HttpPlant(Plant):
             listed = self._client.find(contract.CAPABILITIES, end_time)
             self._parameter_reader = ParameterReader(self._client, self._monotonic_s)
             info = self._connect_feed(listed or self._discover_capabilities(end_time), end_time)
+            # The audit of a list goes on even if a proxy has answered 404 for its routes during this connection.
+            is_list = listed is None or not info.has_chain
+            self._list = ListedLedger(self._client, may_be_v15=listed is None) if is_list else None
             unannounced = info.capabilities - {Capability.COMMIT} if listed is None else frozenset()
             if isinstance(self._feed, FigureFeed) and not self._feed.is_qecs and listed is None:
                 # Only a QECS server must take commits.
@@ -172,16 +181,21 @@ class HttpPlant(Plant):
         """The ledger's latest block, the supply, and each node's latest block."""
         if self._list is not None:
             return self._list.state(time.monotonic() + self._deadline_s)
-        state = wire.read_ledger(self._ask(contract.TIPS))
-        if self._has_wallets:
-            return replace(state, wallets=read_wallets(self._client, time.monotonic() + self._deadline_s))
-        return state
+        return replace(wire.read_ledger(self._ask(contract.TIPS)), has_wallets=self._has_wallets)
+
+    def entries(self, start: int, limit: int) -> EntryPage:
+        """Up to `limit` entries of a list from the position `start` on; later ones or none if that is pruned."""
+        if self._list is None:
+            raise UnsupportedError(contract.TRANSACTIONS)
+        return self._list.entries(start, limit, time.monotonic() + self._deadline_s)
+
+    def wallets(self, *, with_openings: bool) -> Future[Wallets]:
+        """Begin to read the balances of all accounts, over another connection."""
+        return self._wallet_reader.start(with_openings=with_openings)
 
     def blocks(self, start: int, limit: int) -> Sequence[Mapping[str, object]]:
         """Up to `limit` blocks from height `start` on; a server may return fewer, or later ones if it prunes."""
         try:
-            if self._list is not None:
-                return self._list.blocks(start, limit, time.monotonic() + self._deadline_s)
             blocks = self._ask(contract.BLOCKS, arguments={"from": start, "limit": limit}).blocks
         except PrunedError:
             return []
@@ -197,7 +211,7 @@ class HttpPlant(Plant):
     def balance(self, account: str) -> Tokens:
         """The balance of a node or another account, tokens."""
         if self._has_wallets:
-            return read_wallets(self._client, time.monotonic() + self._deadline_s).get(account, Wallet(0)).balance
+            return tokens(self._wallet_reader.read(with_openings=False).balances.get(account, 0))
         return self._ask(contract.ACCOUNT, arguments={"account": account}).balance
 
     def close(self) -> None:
@@ -222,23 +236,11 @@ class HttpPlant(Plant):
         return contract.Capabilities(capabilities=offered, version="1.5 (figures only)")
 
     def _serves_list(self, end_time: float) -> bool:
-        """Whether a server that lists no capabilities has the routes of a ledger without a chain."""
-        try:
-            wallets = self._client.find(contract.WALLETS, self._optional_end_time(end_time))
-        except PlantError as error:
-            if self._is_thorough:
-                raise
-            _log.warning("IACE cannot audit the ledger without its balances: %s", error)
-            return self._list is not None
-        if wallets is None:
+        """Whether a server that lists no capabilities may have a list. The audit retries a route that fails."""
+        if self._client.is_absent(contract.WALLETS, self._optional_end_time(end_time)):
             return False
-        try:
-            ListedLedger(self._client).blocks(0, 1, self._optional_end_time(end_time))
-        except UnsupportedError:
-            return False
-        except PlantError:  # the audit reports what is wrong with this route
-            pass
-        return True
+        page = {"from": 0, "limit": 1}
+        return not self._client.is_absent(contract.TRANSACTION_LIST, self._optional_end_time(end_time), **page)
 
     def _connect_feed(self, listed: contract.Capabilities, end_time: float) -> PlantInfo:
         """Use the capabilities that the server lists; without nodes it cannot isolate."""
@@ -262,7 +264,6 @@ class HttpPlant(Plant):
         self._feed = feed
         self._has_trials = contract.TRIALS in offered
         self._has_wallets = is_list or (contract.ALL_BALANCES in offered and Capability.LEDGER in capabilities)
-        self._list = ListedLedger(self._client) if is_list else None
         return PlantInfo(
             name=self._client.name,
             system=f"{listed.system} {listed.version}",

@@ -1,7 +1,7 @@
 """Reads the answers of a QECS cluster by its contract, and names each field that breaks it."""
 
 import reprlib
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from decimal import Decimal
 from typing import Any
 
@@ -23,6 +23,7 @@ class InvalidAnswerError(PlantUnavailableError):
 
     def __init__(self, source: str, problems: Sequence[str]) -> None:
         super().__init__(f"{source} gave an unexpected answer: {joined(list(problems), PROBLEMS_NAMED, '; ')}")
+        self.problems = problems[:PROBLEMS_NAMED]
 
 
 def read[Answer: contract.Message](
@@ -47,8 +48,13 @@ def parse_answer(route: contract.Route[contract.Message], body: bytes, source: s
     return parse_object(body, source, Decimal if route in contract.EXACT_ROUTES else float)
 
 
-def parse_object(body: bytes, source: str, number: type[float | Decimal] = float) -> dict[str, Any]:
-    """The JSON object in an answer's body, with `number` as the type of its fractions.
+def parse_object(
+    body: bytes,
+    source: str,
+    number: type[float | Decimal] = float,
+    make_object: Callable[[list[tuple[str, Any]]], object] = unique_keys,
+) -> dict[str, Any]:
+    """The JSON object in an answer's body, with `number` as the type of its fractions, and objects by `make_object`.
 
     Raises:
         PlantUnavailableError: it is not UTF-8, not JSON, has a duplicate key, is nested too deeply, or is not an
@@ -62,7 +68,7 @@ def parse_object(body: bytes, source: str, number: type[float | Decimal] = float
             values_max=len(body) + 1,
             parse_float=number,
             parse_constant=lambda _: None,
-            object_pairs_hook=unique_keys,
+            object_pairs_hook=make_object,
         )
     except (ValueError, ArithmeticError) as error:
         raise PlantUnavailableError(

@@ -66,6 +66,7 @@ class Job:
     command: str = "iace run"  # starts the daemon again, or a run that acts and has its own report directory
     take_over: bool = False  # end another controller's lease on the plant; that one then stops
     release_command: str = cleanup.RELEASE_COMMAND  # readmits all drained servers once this process has ended
+    only_ledger: bool = False  # a run that audits the ledger, and leaves out all else
 
 
 def new_record(config: Config, run_id: str, *, dry_run: bool, **fields: object) -> RunRecord:

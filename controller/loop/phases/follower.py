@@ -54,11 +54,18 @@ class Follower:
         """Continue after the decisions of a tick."""
 
     def phase_ended(self, result: PhaseResult) -> None:
-        """Learn the result of a daemon's phase, once it is in the journal."""
+        """Learn the result of a phase. That of a daemon is in the journal by then."""
 
     def checks(self) -> RepeatedChecks | None:
         """The present results of the checks that it repeats; None if it repeats none."""
         return None
+
+    def acceptable_findings(self) -> str:
+        """What an operator can accept of a ledger, in words; "" if there is nothing."""
+        return ""
+
+    def accept_findings(self, by: str, reason: str) -> None:
+        """End these findings, once the command is in the journal."""
 
     def keep_alive(self) -> None:
         """Restart what it runs in the background, if that has died."""

@@ -29,6 +29,8 @@ READING = (
     "parameters",
     "ledger",
     "blocks",
+    "entries",
+    "wallets",
     "balance",
     "probe_hints",
 )

@@ -273,6 +273,7 @@ COMMANDS: Mapping[str, type[action.Command]] = {
     "pause": action.Pause,
     "resume": action.Resume,
     "safe-mode/clear": action.ClearSafeMode,
+    "ledger/accept": action.AcceptLedger,
     "isolate": action.Isolate,
     "restore": action.Restore,
     "repair": action.Repair,

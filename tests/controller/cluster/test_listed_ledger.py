@@ -1,4 +1,4 @@
-"""A server with the routes of QECS v1.5 has its list of transactions audited, without any change."""
+"""A server with the routes of QECS v1.5 has its ledger audited, by runs that continue each other, and by the daemon."""
 
 import json
 
@@ -6,6 +6,10 @@ import pytest
 
 from controller.cli import main
 from controller.runtime.leadership import plant_lease
+from state.action import AcceptLedger
+from state.exit_codes import ExitCode
+from state.machine.event import EventKind
+from testbed.real.governing import Governing
 
 
 @pytest.fixture
@@ -73,3 +77,188 @@ def test_the_doctor_says_what_a_list_cannot_show(server, capsys):
     assert "cannot see a rewritten past" in doctor()
     del server.transactions[0]["amount"]
     assert "transactions[0].amount is missing" in doctor()
+
+
+def audit(server, tmp_path, *flags):
+    """The exit code of a run that audits the ledger alone, and its causes."""
+    arguments = ("--interval", "0.002", "--data-dir", "data", "--report", "report", "--only-ledger", *flags)
+    code = main(["run", "--url", server.url, *arguments])
+    return code, " ".join(json.loads((tmp_path / "report" / "report.json").read_text())["causes"])
+
+
+def accept():
+    return main(["ledger", "accept", "--reason", "ticket 7", "--data-dir", "data"])
+
+
+def fail(server, path, status, times):
+    """Let a route answer with this status so many times."""
+    usual_answer = server.get
+    statuses = iter([status] * times)
+
+    def get(target):
+        failure = next(statuses, None) if target.partition("?")[0] == path else None
+        return usual_answer(target) if failure is None else (failure, {})
+
+    server.get = get
+
+
+@pytest.mark.proof
+def test_a_theft_between_two_runs_stays_until_it_is_undone_or_accepted(server, tmp_path, capsys):
+    """The verdict says what is taken on trust, and the journal has the reason."""
+    code, causes = audit(server, tmp_path)
+    assert (code, "taken on trust: the first balances that IACE saw of 2 accounts" in causes) == (0, True)
+    assert accept() == 1
+    server.wallets["THIEF"] = {"flx_balance": 0.01}
+    for _ in range(2):
+        code, causes = audit(server, tmp_path)
+        assert (code, "THIEF holds 0.01 tokens" in causes) == (20, True)
+    del server.wallets["THIEF"]
+    assert audit(server, tmp_path)[0] == 0
+    server.pay("big", "empty", 150_000.0)
+    assert (audit(server, tmp_path)[0], accept()) == (20, 0)
+    code, causes = audit(server, tmp_path)
+    assert (code, "ticket 7" in causes) == (0, True)
+    capsys.readouterr()
+    main(["journal", "export", "--data-dir", "data"])
+    events = map(json.loads, capsys.readouterr().out.splitlines())
+    (command,) = (event["data"] for event in events if event["kind"] == "COMMANDED")
+    assert (command["reason"], "empty paid 150000" in command["answer"]) == ("ticket 7", True)
+
+
+@pytest.mark.proof
+@pytest.mark.parametrize("path", ["/wallets", "/transactions"])
+@pytest.mark.parametrize(("status", "times", "code"), [(503, 2, 20), (405, 1, 20), (403, 1000, 61), (404, 1000, 61)])
+def test_no_failure_of_a_route_lets_a_run_pass(server, tmp_path, path, status, times, code):
+    """A failure that passes is retried."""
+    server.pay("big", "empty", 150_000.0)
+    fail(server, path, status, times)
+    assert audit(server, tmp_path)[0] == code
+
+
+@pytest.mark.proof
+def test_a_ledger_cannot_hide_its_findings_behind_404(server, tmp_path):
+    """A damaged store does not let them vanish either."""
+    server.pay("big", "empty", 150_000.0)
+    assert audit(server, tmp_path)[0] == 20
+    fail(server, "/wallets", 404, 1000)
+    assert audit(server, tmp_path)[0] == 20
+    (stored,) = (tmp_path / "data" / "ledgers").iterdir()
+    stored.write_bytes(stored.read_bytes()[:100])
+    assert main(["run", "--url", server.url, "--data-dir", "data", "--only-ledger"]) == 65
+
+
+@pytest.fixture
+def module_server(server):
+    """As QECS v1.5 with its ledger module: commits appear at GET /ledger, and the list and the wallets never move."""
+    commits = []
+    usual_answer = type(server).get
+
+    def get(target):
+        path = target.partition("?")[0]
+        answers = {
+            "/wallets": server.wallets,
+            "/transactions": [],
+            "/ledger": {"balances": {}, "transactions": commits},
+        }
+        return (200, answers[path]) if path in answers else usual_answer(server, target)
+
+    def post(_path, body):
+        request = json.loads(body)
+        if request.get("state", {}).get("cs", 0.9) < 0.95:
+            return 400, {"status": "REJECTED", "error": "too little coherence"}
+        server.commit(**request)
+        return 200, {"status": "APPROVED", "tx_id": request["id"]}
+
+    server.commit = lambda **request: commits.append({"tx_data": request, "fee": 0.01})
+    server.get = get
+    server.post = post
+    return server
+
+
+@pytest.mark.proof
+def test_commits_that_reach_no_wallet_are_audited(module_server, tmp_path):
+    """Honest payments pass, also with tokens that were just received; no field of a request hides a theft."""
+    server = module_server
+    assert audit(server, tmp_path)[0] == 61
+    server.commit(id="t1", sender="SYSTEM_A", recipient="new", amount=1000)
+    server.commit(sender="new", receiver="USER_ALPHA", amount=400)
+    server.commit(sender="new", receiver="USER_ALPHA", amount=400)
+    code, causes = audit(server, tmp_path)
+    assert (code, "taken on trust: the wallets as opening balances" in causes) == (0, True)
+    server.commit(id="t2", sender="SYSTEM_A", recipient="thief", amount=1, status="REJECTED")
+    server.commit(id="t1", sender="USER_ALPHA", recipient="thief", amount=1)
+    code, causes = audit(server, tmp_path)
+    assert (code, "SYSTEM_A paid 1 tokens in the transaction t2" in causes, "ledger.repeats" in causes) == (
+        20,
+        True,
+        True,
+    )
+
+
+@pytest.mark.proof
+def test_probes_show_both_faults_of_such_a_server(module_server, tmp_path):
+    """They need no settings."""
+    code, causes = audit(module_server, tmp_path, "--allow-probes")
+    assert (code, "ledger.probe.overdraft" in causes, "ledger.repeats" in causes) == (20, True, True)
+
+
+@pytest.fixture
+def govern(server, tmp_path):
+    """Call it for a daemon of the server, which the test ticks."""
+    started = []
+
+    def start():
+        started.append(Governing(tmp_path / "data", kind="http", url=server.url))
+        return started[-1]
+
+    yield start
+    for governed in started:
+        governed.daemon.stop(ExitCode.TERMINATED, "the test is over")
+        governed.die()
+        governed.lease.__exit__(None, None, None)
+
+
+def failures(governed):
+    governed.daemon._publish_status(at_once=True)
+    return governed.daemon.metrics().checks.failures
+
+
+@pytest.mark.proof
+def test_a_daemon_continues_the_audit_of_a_run_and_takes_an_acceptance(server, govern, tmp_path):
+    """The acceptance is journaled, and outlasts a crash."""
+    assert audit(server, tmp_path)[0] == 0
+    server.wallets["THIEF"] = {"flx_balance": 5.0}
+    governed = govern()
+    governed.until(lambda: "ledger.balances" in failures(governed))
+    assert "THIEF holds 5 tokens" in governed.submit(AcceptLedger()).text
+    assert not governed.submit(AcceptLedger()).accepted
+    governed.restart()
+    governed.ticks(100)
+    assert (failures(governed), governed.kinds().count(EventKind.COMMANDED)) == ({}, 1)
+
+
+@pytest.mark.proof
+@pytest.mark.parametrize("status", [404, 500])
+def test_an_audit_that_has_stopped_is_a_problem(server, govern, status):
+    """That holds also if the route fails at the daemon's next start, and the audit goes on once it answers."""
+    governed = govern().governing()
+    governed.ticks(70)
+    usual_answer = server.get
+    fail(server, "/wallets", status, 1000)
+    governed.restart()
+    governed.until(lambda: "plant.modules" in failures(governed))
+    server.get = usual_answer
+    server.pay("big", "empty", 150_000.0)
+    governed.until(lambda: failures(governed).keys() == {"ledger.overdraft"})
+
+
+@pytest.mark.proof
+def test_an_unreadable_entry_is_a_problem_until_it_is_accepted(server, govern):
+    """It is no damage."""
+    governed = govern().governing()
+    server.transactions.append({"id": "odd", "sender": "ann", "receiver": "bob", "amount": "much"})
+    governed.until(lambda: failures(governed))
+    assert "does not judge ann, bob" in failures(governed)["plant.audit"]
+    assert governed.submit(AcceptLedger()).accepted
+    governed.ticks(30)
+    assert failures(governed) == {}

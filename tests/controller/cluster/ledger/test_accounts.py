@@ -7,7 +7,7 @@ from decimal import Decimal
 import pytest
 from hypothesis import given, settings, strategies as st
 
-from controller.cluster.ledger import account_book, history_reader, ledger_audit, seen_ids
+from controller.cluster.ledger import account_book, chain_history, history_reader, list_history, seen_ids
 from controller.cluster.ledger.ledger_audit import LedgerAuditor
 from controller.config.ledger_settings import LedgerSettings
 from metrics.errors import PlantUnavailableError
@@ -162,6 +162,8 @@ def test_the_stored_audit_does_not_grow_with_the_ledger(shape, monkeypatch):
     """Accounts that were used once are dropped."""
     monkeypatch.setattr(seen_ids, "STORED_MAX", 50)
     monkeypatch.setattr(account_book, "STORED_CHANGES", 50)
+    monkeypatch.setattr(list_history, "TAIL_ENTRIES", 50)
+    monkeypatch.setattr(list_history, "SEGMENT_ENTRIES", 200)
     audited = Audited(shape=shape)
     audited.rounds(4)
     sizes = []
@@ -232,24 +234,35 @@ def test_a_replica_that_is_stuck_is_a_problem_and_no_damage(shape, lags):
     assert (audited.rounds(4), audited.lag(), audited.auditor.replacement) == ({}, "", None)
 
 
-@pytest.mark.parametrize(
-    ("shape", "route", "field"),
-    [(Shape.CHAIN, "/ledger/blocks", "blocks"), (Shape.PAGES, "/transactions", "transactions")],
-)
 @pytest.mark.parametrize("garbage", [{}, {"amount": "much", "header": 3}, {"header": {"height": "1"}}])
-def test_a_malformed_answer_is_no_damage(shape, route, field, garbage):
+def test_a_malformed_block_is_no_damage(garbage):
     """The round has no result, and the next one goes on."""
-    audited = Audited(shape=shape)
+    audited = Audited()
 
     def spoil(path, values):
-        if path == route:
-            values[field][-1] = garbage
+        if path == "/ledger/blocks":
+            values["blocks"][-1] = garbage
 
     audited.edit = spoil
     with pytest.raises(PlantUnavailableError):
         audited.rounds()
     audited.edit = lambda _path, _values: None
     assert audited.rounds(5) == {}
+
+
+@pytest.mark.parametrize("garbage", [{}, 3, {"amount": "much", "header": 3}])
+def test_a_malformed_entry_is_no_damage(garbage):
+    """The audit does not pass while it stands, and follows the entry once it can be read."""
+    audited = Audited(shape=Shape.PAGES, payments=4.0)
+
+    def spoil(path, values):
+        if path == "/transactions" and values["first"] + len(values["transactions"]) == values["total"]:
+            values["transactions"][-1] = garbage
+
+    audited.edit = spoil
+    assert (audited.rounds(), audited.result("ledger.entries").status) == ({}, CheckStatus.INCONCLUSIVE)
+    audited.edit = lambda _path, _values: None
+    assert (audited.rounds(5), audited.result("ledger.entries").status) == ({}, CheckStatus.PASSED)
 
 
 def test_a_wrong_block_that_no_second_answer_has_is_no_damage():
@@ -272,7 +285,7 @@ def test_the_recheck_uses_the_time_that_it_is_given():
     audited = Audited(earlier_ticks=600)
     audited.ledger._entries[500]["body"]["entry"] += " "
     assert audited.rounds() == {}
-    assert audited.auditor.rechecked_height < ledger_audit.RECHECK_BLOCKS
+    assert audited.auditor.rechecked_height < chain_history.RECHECK_BLOCKS
     assert audited.rounds(recheck_s=60.0).keys() == {"ledger.roots"}
 
 

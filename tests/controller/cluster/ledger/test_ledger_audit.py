@@ -1,13 +1,14 @@
 """The rounds of a ledger's audit: what they read, what they find, and what they remember."""
 
 import copy
-from contextlib import closing
+from contextlib import closing, suppress
 from dataclasses import replace
 
 import numpy as np
 import pytest
 
-from controller.cluster.ledger.ledger_audit import OVERLAP_TICKS, RECHECK_BLOCKS, LedgerAuditor
+from controller.cluster.ledger.chain_history import OVERLAP_TICKS, RECHECK_BLOCKS
+from controller.cluster.ledger.ledger_audit import Acceptance, LedgerAuditor
 from controller.cluster.ledger.wash_trades import WashTradeDetector
 from controller.cluster.plants.embedded import EmbeddedPlant
 from controller.cluster.plants.http import HttpPlant
@@ -15,6 +16,8 @@ from controller.runtime.clock import VirtualClock
 from metrics.errors import PlantUnavailableError
 from qecs.faults import Fault
 from testbed.real.served import served_qecs
+
+ACCEPTANCE = Acceptance("ann", "known", "2027-01-01T00:00:00Z", "", is_journaled=True)
 
 
 class AuditedLedger:
@@ -126,8 +129,8 @@ def test_damage_ends_with_a_whole_pass_that_shows_it_repaired(afterwards, damage
 
 
 @pytest.mark.parametrize(("ticks", "was_lost"), [(5, False), (200, True)])
-def test_a_cluster_that_starts_anew_has_no_damage(ticks, was_lost):
-    """Its chain is audited from genesis, and the damage of the old one ends."""
+def test_a_cluster_that_starts_anew_has_lost_its_history(ticks, was_lost):
+    """The damage of the old chain stays too, until an operator accepts the new one."""
     ledger = AuditedLedger()
     ledger.changes[20] = tamper
     assert ledger.rounds() == {"ledger.roots"}
@@ -135,21 +138,56 @@ def test_a_cluster_that_starts_anew_has_no_damage(ticks, was_lost):
     ledger.start(ticks, seed=2)
     if was_lost:
         ledger.auditor.interrupt()
+    assert ledger.rounds() == {"ledger.chain", "ledger.roots"}
+    ledger.restart_auditor()
+    assert ledger.rounds(15) == {"ledger.chain", "ledger.roots"}
+    ledger.auditor.accept(ACCEPTANCE)
+    assert (ledger.rounds(3), ledger.auditor.height) == (set(), ledger.ledger().tip.height)
+
+
+def test_a_simulated_cluster_may_start_anew():
+    """It ends with its process, so nothing of it can be expected afterwards."""
+    ledger = AuditedLedger()
+    ledger.auditor = LedgerAuditor(ledger.auditor.stored(), is_simulated=True)
+    ledger.start(5, seed=2)
+    assert (ledger.rounds(), ledger.auditor.height) == (set(), 15)
+
+
+def test_the_loss_of_a_chain_ends_when_it_is_back():
+    """Nobody needs to accept anything."""
+    ledger = AuditedLedger()
+    original = ledger.cluster
+    ledger.start(5, seed=2)
+    assert ledger.rounds() == {"ledger.chain"}
+    ledger.cluster = original
     assert ledger.rounds() == set()
-    assert ledger.rounds(3) == set()
 
 
-def test_a_restart_during_a_round_is_no_damage():
-    """The round has no result, and the next one audits the new chain."""
+def test_a_restart_during_a_round_damages_no_block():
+    """The blocks of two chains are not compared with each other, so the only finding is the loss."""
     ledger = AuditedLedger()
     ledger.tick(10)
     audit = ledger.auditor.audit_round(ledger, ledger.now_s)
     next(audit)
     ledger.start(5, seed=2)
-    with pytest.raises(PlantUnavailableError):
+    with suppress(PlantUnavailableError):
         list(audit)
-    assert ledger.auditor.damage == {}
+    assert ledger.rounds() == {"ledger.chain"}
+    ledger.auditor.accept(ACCEPTANCE)
     assert ledger.rounds() == set()
+
+
+def test_accepted_damage_hides_no_other():
+    """The recheck passes the accepted block, also after a restart, and still finds the next."""
+    ledger = AuditedLedger()
+    ledger.changes[20] = tamper
+    assert ledger.rounds() == {"ledger.roots"}
+    ledger.auditor.accept(ACCEPTANCE)
+    ledger.restart_auditor()
+    assert ledger.rounds(6) == set()
+    ledger.changes[30] = tamper
+    ledger.rounds(6)
+    assert [text.partition(":")[0] for text in ledger.auditor.damage["ledger.roots"]] == ["block 30"]
 
 
 def test_another_chain_in_a_running_cluster_is_damage():

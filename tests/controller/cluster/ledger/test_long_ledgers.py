@@ -6,7 +6,8 @@ from types import SimpleNamespace
 import pytest
 
 from controller.cluster.ledger import history_reader
-from controller.cluster.ledger.ledger_audit import RECHECK_BLOCKS, LedgerAuditor
+from controller.cluster.ledger.chain_history import RECHECK_BLOCKS
+from controller.cluster.ledger.ledger_audit import LedgerAuditor
 from controller.cluster.plants.embedded import EmbeddedPlant
 from controller.config.ledger_settings import LedgerSettings
 from controller.runtime.clock import VirtualClock
@@ -59,7 +60,7 @@ def test_only_genesis_and_the_newest_blocks_come_before_governing(ledger):
     auditor = started(ledger)
     assert ledger.read == [0, *range(LAST_SKIPPED + 1, TIP + 1)]
     unjudged = {result.name for result in auditor.results if result.status is not CheckStatus.PASSED}
-    assert unjudged == {"ledger.overdraft", "ledger.balances"}
+    assert unjudged == {"ledger.overdraft", "ledger.repeats", "ledger.balances"}
     assert auditor.results[0].message.endswith("(21 blocks recomputed; heights 0 and 181 to 200)")
     assert auditor.unaudited == range(1, LAST_SKIPPED + 1)
 

@@ -310,7 +310,7 @@ def modules(capabilities):
         # Too few values cannot fail a check, so they do not pass it either.
         (lambda: gravity(0.2, *[math.nan] * 49), INCONCLUSIVE, "only"),
         (lambda: transactions._entropy(session_of(), [seen(1, {"delta_entropy": 0.5})]), INCONCLUSIVE, "only 1 of"),
-        (lambda: check_results.claim_result(ChainAudit(blocks=9, bodies=1), Claim.ROOTS, {}), INCONCLUSIVE, "no block"),
+        (lambda: check_results.claim_result(ChainAudit(blocks=9, bodies=1), Claim.ROOTS), INCONCLUSIVE, "no block"),
         # Every module that the plant offers is called once.
         (lambda: modules(EVERYTHING), FAILED, "ledger offline: no answer within 2 s"),
         (lambda: modules(EVERYTHING - {Capability.LEDGER}), PASSED, "online"),
@@ -360,7 +360,7 @@ def test_a_live_ledger_is_audited_in_pages(embedded, monkeypatch):
     """The whole chain is read page by page, up to the tip."""
     monkeypatch.setattr(history_reader, "PAGE_BLOCKS", 7)
     results = waited(transactions._audits(session_of(plant=embedded)))
-    assert {result.status for result in results} == {PASSED}
+    assert {result.name for result in results if result.status is not PASSED} == {"ledger.repeats"}  # only ticks
     assert results[0].evidence["blocks"] == 21
 
 
@@ -383,7 +383,7 @@ def test_a_long_audit_lets_ticks_pass_where_others_wait(embedded, monkeypatch):
         loop.backlog = 0
         embedded.observe(1.0)
     results = waited(audit)
-    assert {result.status for result in results} == {PASSED}
+    assert {result.name for result in results if result.status is not PASSED} == {"ledger.repeats"}  # only ticks
     assert results[0].evidence["blocks"] == 21
 
 

@@ -87,7 +87,6 @@ def test_missing_v15_capabilities_are_unsupported(start_fake_qecs, connected):
     for call in (
         plant.isolated,
         plant.parameters,
-        plant.ledger,
         lambda: plant.blocks(0, 1),
         lambda: plant.balance("a"),
         lambda: plant.isolate("node-0000", ttl_s=1.0, **key),
@@ -99,6 +98,8 @@ def test_missing_v15_capabilities_are_unsupported(start_fake_qecs, connected):
         with pytest.raises(UnsupportedError, match="the plant does not offer"):
             call()
     assert len(server.requests) == requests_before
+    with pytest.raises(UnsupportedError, match="the plant does not offer"):
+        plant.ledger()  # this one asks again, since an audit that has begun must find its routes once they are back
     assert plant.epoch_seen(PATIENCE_S) == 0
 
 
