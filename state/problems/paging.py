@@ -20,11 +20,10 @@ from state.problems.tracker import Problems
 def added_harms(
     problems: Problems, rates: Mapping[ServiceId, HarmRate], view: NodeView, now_s: float, passed_s: float
 ) -> dict[ServiceId, Harm]:
-    """Return the harms after a tick. One is kept while it counts towards a page, or its page's problem lasts."""
+    """Return the harms after a tick. One is kept while it counts towards a page, or that page is open."""
     if not rates and not problems.harms:
         return {}
     pages = problems.pages()
-    paged_before = {key for problem in problems.by_key.values() if problem.has_paged for key in problem.incidents}
     harms = {}
     for name in dict.fromkeys((*problems.harms, *rates)):
         key = SubjectKind.SERVICE.key(name)
@@ -38,7 +37,7 @@ def added_harms(
             is_paged=key in pages,
             waits=problems.waits,
         )
-        if name in rates or harm.sum_s or key in paged_before:
+        if name in rates or harm.sum_s or key in pages:
             harms[name] = with_failures(harm, view, name, now_s, passed_s)
     return harms
 

@@ -200,6 +200,7 @@ class Problem:
         longest_pause_s: for which it had gone before it came back.
         part_of: the key of the problem that explains it, so that it is not reported itself.
         has_paged: whether any of its alerts was critical.
+        calm_s: since when its incident has had no critical condition, if it has paged.
         joins: the key of the problem that had the page for its incident when it became critical too.
     """
 
@@ -222,6 +223,7 @@ class Problem:
     part_of: str | None = None
     onset_s: float | None = None
     has_paged: bool = False
+    calm_s: float | None = None
     joins: str | None = None
 
     @property

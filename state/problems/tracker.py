@@ -2,7 +2,7 @@
 
 A problem outlasts short recoveries, missing measurements and restarts of IACE. `_has_lasted` is the only rule for a
 beginning, and `end_wait_s` the only one for an end. Of the critical problems of one incident, the first has the page,
-and stays open for the others.
+and stays open for the others. A page ends with the last critical condition, even if its problem goes on as a warning.
 """
 
 import math
@@ -24,6 +24,7 @@ from state.problems.problem import (
     ProblemKind,
     ProblemStage,
     SubjectKind,
+    Urgency,
     Wait,
     Waits,
     is_covered,
@@ -86,7 +87,7 @@ class Problems:
 
     Attributes:
         by_key: the problems. It is replaced, and never changed, so any thread may read it.
-        ends: when each problem has gone whose return would need messages again, by its key; replaced likewise.
+        ends: when each problem or page has gone whose return would need messages again, by its key; replaced likewise.
         harms: what the users of services have accumulated, by the service; replaced likewise.
         waits: the present settings.
     """
@@ -268,11 +269,14 @@ class Problems:
         changes = []
         for key, earlier in list(problems.items()):
             stage = _NEXT_STAGE.get((earlier.stage, _sign(earlier, now_s)), earlier.stage)
-            problem = self._with_alerts(replace(earlier, stage=stage), now_s, is_held=key in held)
+            problem = replace(earlier, stage=stage)
             if stage is ProblemStage.ENDED:
                 del problems[key]
                 changes += self._end(problem)
                 continue
+            if problem.has_paged:
+                problem = self._without_calm_page(problem, now_s, is_held=key in held)
+            problem = self._with_alerts(problem, now_s, is_held=key in held)
             if problem.alerts and not problem.opened_as:
                 problem = self._opened(problem, now_s)
                 changes.append(ProblemChange(EventKind.PROBLEM_OPENED, problem))
@@ -308,6 +312,32 @@ class Problems:
                 pages = dict.fromkeys(problem.incidents, key) | pages
                 new_groups.add(group)
 
+    def _without_calm_page(self, problem: Problem, now_s: float, *, is_held: bool) -> Problem:
+        """Drop the critical alerts once nothing has been critical for a while, whatever warnings take turns."""
+        condition = problem.condition
+        is_imminent = self._wait(condition) is Wait.HARM
+        if is_held or (problem.is_present and condition.is_critical(self._kinds) and not is_imminent):
+            return replace(problem, calm_s=None)
+        if not problem.is_present and problem.gone_s is None:  # missing data is no recovery
+            return problem
+        calm_s = now_s if problem.calm_s is None else min(problem.calm_s, now_s)
+        # A problem that has gone usually ends at that moment too, so that both have one message.
+        since_s = calm_s if problem.gone_s is None else problem.gone_s
+        if now_s < since_s + self._alert_wait_s(problem):
+            return replace(problem, calm_s=calm_s)
+        self._note_page_end(problem, calm_s)
+        warnings = tuple(alert for alert in problem.alerts if self._kinds[alert].urgency is not Urgency.ACT_NOW)
+        return replace(problem, calm_s=calm_s, alerts=warnings, joins=None)
+
+    def _note_page_end(self, problem: Problem, calm_s: float) -> None:
+        """Remember when the harm of its incidents has ended, since another problem may have their next page."""
+        if problem.is_critical(self._kinds) and not problem.joins:
+            self.ends = {**self.ends, **dict.fromkeys(_page_keys(problem), calm_s)}
+
+    def _alert_wait_s(self, problem: Problem) -> float:
+        """For how long an alert outlasts its condition. Harm that has come back before will probably do so again."""
+        return end_wait_s(problem, self.waits) if problem.longest_pause_s else self.waits.end_wait_s
+
     def _with_alerts(self, problem: Problem, now_s: float, *, is_held: bool) -> Problem:
         """Drop the alerts that have been too urgent for a while, and add the present one unless others cover it."""
         if not (problem.is_present and problem.has_lasted):
@@ -315,12 +345,13 @@ class Problems:
         alert = problem.condition.alert
         urgency = self._kinds[alert].urgency
         alerts = problem.alerts
-        # Harm that has come back before will probably do so again, and must not page a second time.
-        wait_s = end_wait_s(problem, self.waits) if problem.longest_pause_s else self.waits.end_wait_s
-        if now_s - problem.changed_s >= wait_s and not is_held:
+        if now_s - problem.changed_s >= self._alert_wait_s(problem) and not is_held:
             alerts = tuple(name for name in alerts if self._kinds[name].urgency <= urgency)
         if not is_covered(alert, alerts, self._kinds):
             alerts = (*alerts, alert)
+        if urgency is Urgency.ACT_NOW and not (problem.is_critical(self._kinds) or problem.longest_pause_s):
+            ended_s = min(self.ends.get(key, math.inf) for key in _page_keys(problem))
+            problem = replace(problem, longest_pause_s=max(problem.changed_s - ended_s, 0.0))
         problem = replace(problem, alerts=alerts, needed_operator=problem.needed_operator or urgency > 0)
         if problem.is_critical(self._kinds):
             return replace(problem, has_paged=True)
@@ -329,7 +360,7 @@ class Problems:
     def _opened(self, problem: Problem, now_s: float) -> Problem:
         """The problem once operators are told. If its last one has ended lately, its end will wait longer."""
         pause_s = problem.since_s - self.ends.get(problem.condition.key, math.inf)
-        longest_pause_s = max(pause_s, problem.condition.pause_s)
+        longest_pause_s = max(pause_s if pause_s > 0 else problem.longest_pause_s, problem.condition.pause_s)
         return replace(problem, opened_s=now_s, opened_as=problem.condition.alert, longest_pause_s=longest_pause_s)
 
     def _end(self, problem: Problem) -> list[ProblemChange]:
@@ -337,12 +368,17 @@ class Problems:
             return []
         if problem.gone_s is not None and _may_return(problem):
             self.ends = {**self.ends, problem.condition.key: problem.gone_s}
+            self._note_page_end(problem, problem.gone_s)
         return [ProblemChange(EventKind.PROBLEM_ENDED, problem)]
 
 
 def _new_problem(conditions: Sequence[Condition], now_s: float) -> Problem:
     since_s = min(now_s, *(condition.since_s or now_s for condition in conditions))
     return Problem(conditions[-1], since_s, now_s)
+
+
+def _page_keys(problem: Problem) -> list[str]:
+    return [f"page for {incident}" for incident in problem.incidents or (problem.condition.key,)]
 
 
 def _paging_rank(problem: Problem) -> int:

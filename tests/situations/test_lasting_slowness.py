@@ -118,7 +118,7 @@ def test_a_new_normal_is_said(site, tmp_path):
 
 
 def test_slowness_stops_paging_after_a_day_but_stays_a_problem(site, tmp_path, monkeypatch):
-    """Nobody has accepted it, so it has no end. Here a day lasts two minutes."""
+    """Nobody has accepted it, so only its page ends. Here a day lasts two minutes."""
     monkeypatch.setattr(harm, "DAY_S", 120.0)
     with VirtualDaemon(tmp_path, {}) as daemon:
         site.govern(daemon, 90)
@@ -127,7 +127,9 @@ def test_slowness_stops_paging_after_a_day_but_stays_a_problem(site, tmp_path, m
         service = site.govern(daemon, 330)
         assert [sample.alert for sample in daemon.port.metrics().problems] == ["IaceSlowRatioUnhealthy"]
     assert_slow(service)
-    assert [message.fields["status"] for message in site.messages] == ["problem"]
+    sent = [(message.fields["status"], message.fields["alert"]) for message in site.messages]
+    assert sent == [("problem", "IaceOutage"), ("resolved", "IaceOutage"), ("problem", "IaceSlowRatioUnhealthy")]
+    assert "no longer critical" in site.messages[1].text
 
 
 def test_a_rollback_ends_a_new_normal(site, tmp_path):

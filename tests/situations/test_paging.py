@@ -65,6 +65,13 @@ class Site(RuntimeApi):
     def pages(self):
         return [message for message in self.sent("problem") if message.fields["severity"] == "critical"]
 
+    @property
+    def open_pages(self):
+        """The critical alerts that a receiver has got, and no end of."""
+        received = [fields for _, message in self.messages for fields in (message.fields, *message.further_ends)]
+        latest = {fields["alert"]: fields["status"] for fields in received if fields["severity"] == "critical"}
+        return [alert for alert, status in latest.items() if status == "problem"]
+
 
 def critical_alerts(port):
     """What Prometheus would page for."""
@@ -111,6 +118,33 @@ def test_great_harm_ends_or_pages_once_within_a_minute(mode, guard, command, fai
             site.run(40, fault, names)
             assert in_time == 1 or has_ended or is_reduced
             assert len(site.pages) == len(critical_alerts(port)) <= 1
+            site.run(240)
+            assert site.open_pages == critical_alerts(port) == []
+
+
+@pytest.mark.proof
+@settings(max_examples=4, deadline=None, derandomize=True, phases=(Phase.explicit, Phase.generate))
+@given(
+    guard=st.sampled_from(({}, {"quorum": 6}, {"fraction_max": 0.01})),
+    errors=st.sampled_from((0.1, 0.9)),
+    seed=st.integers(1, 1000),
+)
+@example(guard={}, errors=0.9, seed=1)
+def test_each_outage_pages_while_a_server_stays_bad(guard, errors, seed):
+    """A receiver and Prometheus have the same open pages, and the end of each states only its own harm."""
+    site = Site(6, seed)
+    peers = list(site.servers.named)[1:]
+    with tempfile.TemporaryDirectory() as folder, site.governed(folder, {"isolation": guard}) as port:
+        site.run(CALM_S)
+        site.servers.suffer(Fault(errors=errors), "web1")
+        site.run(20, names=())
+        for _ in range(2):
+            site.run(70, Fault(errors=0.5), peers)
+            assert len(site.open_pages) == len(critical_alerts(port)) == 1
+            site.run(200, names=())
+            assert site.open_pages == critical_alerts(port)
+        if errors == 0.1 or not guard:  # or else the server itself harms users all the time
+            assert len(site.pages) == 2
 
 
 @pytest.mark.parametrize(("config", "pages"), [({}, 0), (OBSERVING, 1)], ids=["drained", "observed"])

@@ -92,8 +92,12 @@ def beginning_lines(daemon: Describer, conditions: Sequence[Condition], *, anony
 
 def end_lines(daemon: Describer, notices: Sequence[Notice], slow_times: SlowTimes | None = None) -> list[str]:
     """Return the lines about problems that have ended. Slowness that was accepted as a new normal is not resolved."""
-    of_servers = [notice for notice in notices if notice.condition.kind is SubjectKind.SERVER]
-    other_notices = [notice for notice in notices if notice.condition.kind is not SubjectKind.SERVER]
+    of_servers = [
+        notice for notice in notices if notice.condition.kind is SubjectKind.SERVER and not notice.is_only_page
+    ]
+    other_notices = [
+        notice for notice in notices if notice.condition.kind is not SubjectKind.SERVER or notice.is_only_page
+    ]
     descriptions = {
         notice.condition.key: daemon.describe(notice.condition, has_ended=True)
         for notice in (*other_notices, *of_servers[:DESCRIBED_MAX])
@@ -113,7 +117,9 @@ def end_lines(daemon: Describer, notices: Sequence[Notice], slow_times: SlowTime
     }
     lines = []
     if recovered:
-        recoveries = [speeds.get(notice.condition.key) or _recovery(description) for description, notice in described]
+        recoveries = [
+            speeds.get(notice.condition.key) or _recovery(description, notice) for description, notice in described
+        ]
         title = "Resolved" if len(speeds) == len(described) else f"Resolved after {_lasted(recovered)}"
         lines.append(f"{title}: {_listed(recoveries, len(recovered))}")
     if of_servers:
@@ -300,9 +306,11 @@ def _new_normal(description: Description, notice: Notice) -> str:
     return f"{condition.subject}: {new_normal['text']}".removeprefix(": ")
 
 
-def _recovery(description: Description) -> str:
+def _recovery(description: Description, notice: Notice) -> str:
     """What is true now that a problem has ended. A service has recovered only if nothing is left to say of it."""
     condition = description.condition
+    if notice.is_only_page:
+        return f"the problem of {condition.subject or 'the service'} is no longer critical"
     if condition.kind is not SubjectKind.SERVICE:
         return by_name()[condition.alert].recovery.format(subject=condition.subject, alert=condition.alert)
     name = condition.subject or "the service"

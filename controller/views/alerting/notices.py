@@ -3,7 +3,8 @@
 `state/problems/` decides when a problem begins and ends. A `Notice` only joins problems that operators see as one:
 while a bad server gets requests, the problems of its service share that server's messages, and its end.
 
-An incident has one page. Until its end is sent, whatever else is critical in that incident only updates the page.
+An incident has one page. Until its end is sent, whatever else is critical in that incident only updates the page. So
+that end waits for no other problem. If its own goes on as a warning, a notice is split off for the end of the page.
 """
 
 from collections import defaultdict
@@ -14,7 +15,7 @@ from typing import NamedTuple
 from controller.views.alerting.alerts import Severity, by_name
 from metrics.time_text import HOUR_S
 from state.problems.harm import Harm
-from state.problems.problem import RETURN_S, Condition, Problem, ProblemStage, SubjectKind, is_covered
+from state.problems.problem import Condition, Problem, ProblemStage, SubjectKind, is_covered
 from state.problems.server_conditions import ISOLATED, OUT_LONG, OUT_LONG_S
 from state.problems.service_conditions import CONTAINED, REDUCED
 
@@ -24,7 +25,6 @@ SHARED_S = 2 * OUT_LONG_S  # for which a server's incident and the problem of it
 ENDS_APART_S = 15.0  # problems of one kind that end within this time share a message
 DESCRIBED_MAX = 5  # servers or services that are described in a message; the others are only counted
 UPDATE_AFTER_S = 60.0  # a page. The time doubles with each update, up to an hour
-CRITICAL_STEP_S = 300.0  # to which `Page.critical_s` is rounded
 NEWS_MAX = 1000  # entries that a page remembers
 _MESSAGES_BEFORE_END = 2  # after which a further drain or lower weight is no news
 
@@ -35,17 +35,12 @@ class Page:
 
     alert: str
     sent_s: float  # its latest message
-    critical_s: float  # when its incident was last critical
     incidents: list[str]
     news: list[str]  # what its messages have told
     updates: int = 0
-    is_forgotten: bool = False  # it was calm for so long that nobody waits for its news, and new harm pages again
+    since_s: float = 0.0  # when its harm began, if that was later than its problem
     failed: float = 0.0  # as in `Harm`, of all its services
     slow_s: float = 0.0
-
-    def note_critical(self, now_s: float) -> None:
-        """Note that its incident is critical."""
-        self.critical_s = max(self.critical_s, now_s - now_s % CRITICAL_STEP_S)
 
     def may_be_updated(self, now_s: float) -> bool:
         """Whether its latest message is long enough ago."""
@@ -67,6 +62,7 @@ class Notice:
     shared_alerts: list[str] = field(default_factory=list)  # sent about its suspects, or about the service of a suspect
     is_back: bool = False  # whether a service's problem has returned without its suspects, and before its end was sent
     page: Page | None = None  # its latest one
+    is_only_page: bool = False  # whether it is the ended page of a problem that goes on
 
     @property
     def condition(self) -> Condition:
@@ -94,7 +90,27 @@ class Notice:
         self.sent_alerts.append(condition.alert)
         self.is_back = False
         if condition.is_critical(by_name()):
-            self.page = Page(condition.alert, now_s, now_s, list(condition.incidents), sorted(self.news))
+            self.page = Page(condition.alert, now_s, list(condition.incidents), sorted(self.news), since_s=now_s)
+
+    def split_off_page(self, page: Page, now_s: float) -> Notice:
+        """Return a notice for the end of its page, and keep only the warnings. So the next harm pages again."""
+        critical = {alert for alert in self.sent_alerts if by_name()[alert].severity is Severity.CRITICAL}
+        condition = replace(self.condition, alert=page.alert, topic=f"{self.condition.topic} (page)")
+        gone_s = self.problem.calm_s or now_s
+        problem = replace(self.problem, condition=condition, stage=ProblemStage.ENDED, is_present=False, gone_s=gone_s)
+        ended = Notice(
+            problem,
+            min(max(self.since_s, page.since_s), gone_s),
+            sent_alerts=[alert for alert in self.sent_alerts if alert in critical],
+            named_alerts=[alert for alert in self.named_alerts if alert in critical],
+            page=page,
+            is_only_page=True,
+        )
+        self.sent_alerts = [alert for alert in self.sent_alerts if alert not in critical]
+        self.named_alerts = [alert for alert in self.named_alerts if alert not in critical]
+        self.was_due = False
+        self.page = None
+        return ended
 
     def is_news(self, now_s: float) -> bool:
         """Whether its alert needs a message. A further step in a server's incident does only if it is more urgent."""
@@ -159,11 +175,11 @@ class Notices:
                 notice.problem = replace(notice.problem, stage=ProblemStage.ENDED, is_present=False, gone_s=gone_s)
         for key, problem in current.items():
             self.by_key.setdefault(key, Notice(problem, problem.since_s)).problem = problem
-        for notice in self.by_key.values():
-            if notice.page is not None and notice.problem.is_critical(by_name()) and notice.ended_s is None:
-                notice.page.note_critical(now_s)
-            elif notice.page is not None and now_s - notice.page.critical_s >= RETURN_S:
-                notice.page.is_forgotten = True
+        for key in current:
+            notice = self.by_key[key]
+            if notice.page is not None and not notice.problem.is_critical(by_name()):
+                ended = notice.split_off_page(notice.page, now_s)
+                self.by_key[ended.condition.key] = ended
         of_services = [notice for notice in self.by_key.values() if notice.condition.is_about_requests(by_name())]
         serving = _bad_servers_with_requests(current.values()) if of_services else {}
         for notice in of_services:
@@ -177,6 +193,7 @@ class Notices:
                 continue
             own = [harm for name, harm in harms.items() if SubjectKind.SERVICE.key(name) in page.incidents]
             notice.since_s = min([notice.since_s, *(harm.since_s for harm in own)])
+            page.since_s = min([page.since_s, *(harm.since_s for harm in own)])
             page.failed = max(page.failed, sum(harm.failed for harm in own))
             page.slow_s = max([page.slow_s, *(harm.slow_s for harm in own)])
 
@@ -209,7 +226,7 @@ class Notices:
             key: notice
             for key, notice in sorted(self.by_key.items())
             if notice.problem.is_due(by_name(), now_s) and not notice.is_repeat and notice.is_news(now_s)
-            if notice.is_back or _page_for(notice, pages) is None
+            if _page_for(notice, pages) is None
         }
         groups = defaultdict[object, list[Notice]](list)
         for notice in due.values():
@@ -225,14 +242,13 @@ class Notices:
         pages = self._pages()
         by_page = defaultdict[str, list[Notice]](list)
         for _, notice in sorted(self.by_key.items()):
-            is_current = notice.problem.is_present and notice.problem.has_lasted and not notice.is_back
-            if is_current and (paged := _page_for(notice, pages)) is not None:
+            is_current = notice.problem.is_present and notice.problem.has_lasted
+            if is_current and (paged := _page_for(notice, pages)) is not None and paged.ended_s is None:
                 by_page[paged.condition.key].append(notice)
         updates = []
         for key, critical in by_page.items():
             page = self.by_key[key].page
             assert page is not None  # noqa: S101 - `_pages` has no others
-            page.note_critical(now_s)
             # While a whole service fails, its servers take turns at being the worst.
             of_services = [notice for notice in critical if notice.condition.kind is SubjectKind.SERVICE]
             news = [notice for notice in of_services or critical if not notice.news.issubset(page.news)]
@@ -247,14 +263,14 @@ class Notices:
         return {
             incident: notice
             for notice in self.by_key.values()
-            if notice.page is not None and not notice.page.is_forgotten
+            if notice.page is not None
             for incident in notice.page.incidents
         }
 
     def ends(self, is_wanted: Callable[[Notice], bool], now_s: float, *, may_wait: bool) -> list[list[Notice]]:
         """Return the problems whose end is due; those that share a message are together.
 
-        If an end `may_wait`, that of a service's problem waits for the incidents of its suspects, and theirs for a
+        If an end `may_wait`, that of a service's warning waits for the incidents of its suspects, and theirs for a
         page that is about to end.
         """
         ending = []
@@ -287,7 +303,7 @@ class Notices:
     def _waits_for_suspects(self, notice: Notice, now_s: float) -> bool:
         is_recent = now_s - (notice.problem.gone_s or now_s) < SHARED_S
         is_open = not all(_ends_soon(suspect, now_s) for suspect in self._suspects_of(notice))
-        return bool(notice.sent_alerts) and is_recent and is_open
+        return notice.page is None and bool(notice.sent_alerts) and is_recent and is_open
 
     def forget(self, notices: Iterable[Notice]) -> None:
         """Forget notices whose end was sent, or needs no message."""

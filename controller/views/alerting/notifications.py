@@ -357,7 +357,9 @@ class Notifier:
         waits = self._source.problems.waits
         may_wait = waits.end_wait_max_s > waits.end_wait_s
         beginnings = self._notices.beginnings(lambda notice: _id(notice) not in self._refused, now_s)
-        return beginnings + self._notices.ends(lambda notice: _needs_end(notice, settings), now_s, may_wait=may_wait)
+        ends = self._notices.ends(lambda notice: _needs_end(notice, settings), now_s, may_wait=may_wait)
+        # The warning that remains of a page follows its end, so that "Resolved" is not the last word.
+        return sorted(beginnings + ends, key=lambda notices: not notices[0].is_only_page)
 
     def _message(self, notices: Sequence[Notice]) -> Message:
         """Describe problems of the same kind, or their end. That has the alert of the first message."""

@@ -16,7 +16,7 @@ from state.problems.problem import Condition, Problem, ProblemStage, SubjectKind
 from state.problems.tracker import RELAPSES_MAX
 
 NOTIFY_NOTE = "notifications"
-STORED_VERSION = 4
+STORED_VERSION = 5
 SUM_STEP_S = 5.0
 
 
@@ -48,7 +48,7 @@ class StoredNotices(_Common):
 def read_notices(text: str | None) -> StoredNotices:
     """Return the note of an earlier process, without alerts that no longer exist; an empty one if it is discarded."""
     loss = "messages about open problems may be repeated, and ends may be missed"
-    formats: dict[int, type[_Common]] = {1: _Former, 2: _Former, 3: StoredNotices, STORED_VERSION: StoredNotices}
+    formats: dict[int, type[_Common]] = {1: _Former, 2: _Former} | dict.fromkeys((3, 4, STORED_VERSION), StoredNotices)
     stored = read_note(NOTIFY_NOTE, text, formats, loss)
     if isinstance(stored, _Former):
         stored = _upgraded(stored)
@@ -79,10 +79,8 @@ def _with_page(notice: Notice) -> Notice:
     alert = next((alert for alert in notice.sent_alerts if by_name()[alert].severity is Severity.CRITICAL), None)
     if alert is None or notice.page is not None:
         return notice
-    changed_s = notice.problem.changed_s
-    return replace(
-        notice, page=Page(alert, changed_s, changed_s, list(notice.condition.incidents), sorted(notice.news))
-    )
+    page = Page(alert, notice.problem.changed_s, list(notice.condition.incidents), sorted(notice.news))
+    return replace(notice, page=page, problem=replace(notice.problem, has_paged=True))
 
 
 @dataclass(frozen=True, slots=True)

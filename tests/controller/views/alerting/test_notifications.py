@@ -9,6 +9,7 @@ from types import SimpleNamespace
 
 import pytest
 from governed_fleet import SIGNALS, GoverningFleet
+from hypothesis import example, given, settings as hypothesis_settings, strategies as st
 from problem_stage import Scripted, of_server, of_service
 from virtual_fleet import ServerFault, with_weights
 
@@ -58,7 +59,7 @@ class Webhook(ServedHttp):
     def unresolved(self):
         """The alerts and services that a program would still take to be open."""
         latest = {(body["alert"], body["service"]): body["status"] for body in self.bodies if "alert" in body}
-        return [identity for identity, status in latest.items() if status == "problem"]
+        return [identity for identity, status in latest.items() if status != "resolved"]
 
     def settings(self, **others):
         return configuration.load(None, {"notify": {"url": self.url + PATH, **others}}, {}).notify
@@ -208,7 +209,7 @@ def test_accepted_slowness_is_not_called_resolved(webhook):
 @pytest.mark.parametrize(
     "alerts",
     [
-        ("IaceOutage", "IaceSlowRatioUnhealthy"),
+        ("IaceOutage", "IaceErrorRatioCritical"),
         ("IaceSlowRatioUnhealthy", "IaceOutage"),
         ("IaceErrorRatioUnhealthy", "IaceOutage", "IaceErrorRatioCritical", "IaceSlowRatioUnhealthy"),
     ],
@@ -300,32 +301,75 @@ def in_turn(*steps):
 @pytest.mark.parametrize(
     ("step_at", "is_failing_at", "expected"),
     [
-        (in_turn("reduced"), lambda second: 100 < second < 150, ["IaceTrafficReduced", "IaceOutage"]),
+        (in_turn("reduced"), lambda second: 100 < second < 150, "IaceTrafficReduced IaceOutage resolved resolved"),
         (
             in_turn("reduced", "blocked"),
             lambda second: second < 3600 and second % 500 > 400,
-            ["IaceTrafficReduced", "IaceIsolationBlocked"],
+            "IaceTrafficReduced IaceIsolationBlocked resolved IaceOutage resolved resolved",
         ),
         (
             in_turn("blocked", "reduced"),
             lambda second: second < 3600 and second % 200 < 60,
-            ["IaceOutage", "IaceTrafficReduced"],
+            "IaceOutage IaceTrafficReduced resolved IaceOutage resolved",
         ),
     ],
     ids=["once", "after a page", "from the start"],
 )
-def test_a_bad_server_that_harms_its_service_has_three_messages(webhook, step_at, is_failing_at, expected):
-    """The service's problem comes and goes with the same fault, and one message announces the end of both."""
-    assert harmed_service(webhook, step_at, is_failing_at) == [*expected, "resolved"]
-    assert "shop/web-1" in webhook.bodies[-1]["text"]
+def test_a_bad_server_that_keeps_harming_its_service_pages_at_most_twice(webhook, step_at, is_failing_at, expected):
+    """The service's problem comes and goes with the same fault. The second page stays open between the waves."""
+    assert harmed_service(webhook, step_at, is_failing_at) == expected.split()
+    assert any("shop/web-1" in body["text"] for body in webhook.bodies if body["status"] == "resolved")
 
 
 def test_an_outage_while_the_bad_server_is_drained_is_news(webhook):
-    """That server cannot be its cause, although it has caused the one before."""
+    """Neither page waits for the end of that server's problem."""
     alerts = harmed_service(
         webhook, lambda second: "reduced" if second < 200 else "drained", lambda second: second // 100 in (1, 20)
     )
-    assert alerts == ["IaceTrafficReduced", "IaceOutage", "IaceOutage", "resolved"]
+    pages = ["IaceOutage", "resolved"] * 2
+    assert alerts == ["IaceTrafficReduced", *pages, "resolved"]
+
+
+def open_pages(webhook):
+    return [alert for alert, _ in webhook.unresolved() if by_name()[alert].severity == "critical"]
+
+
+WARNINGS = ("IaceErrorRatioUnhealthy", "IaceSlowRatioUnhealthy")
+SERVICE_STEPS = {
+    "fine": lambda _: [],
+    "outage": lambda _: [of_service("shop")],
+    "warning": lambda _: [of_service("shop", WARNINGS[0])],
+    "warnings in turn": lambda second: [of_service("shop", WARNINGS[second // 40 % 2])],
+}
+# A service has no mere warning while one of its servers harms it.
+PHASES = st.tuples(st.sampled_from(sorted(STEPS)), st.sampled_from(sorted(SERVICE_STEPS)), st.booleans()).filter(
+    lambda phase: phase[0] != "blocked" or phase[1] in ("fine", "outage")
+)
+
+
+@hypothesis_settings(max_examples=30, deadline=None, derandomize=True)
+@given(phases=st.lists(PHASES, min_size=2, max_size=6))
+@example(phases=[("reduced", "outage", False), ("drained", "fine", False), ("drained", "outage", False)])
+@example(phases=[("blocked", "fine", False), ("drained", "fine", True), ("drained", "outage", False)])
+@example(phases=[("healthy", "outage", False), ("healthy", "warnings in turn", False), ("healthy", "outage", True)])
+def test_a_receiver_has_one_open_page_exactly_while_users_are_harmed(phases):
+    """Each phase of 40 minutes has a state of a server, one of its service, and perhaps a restart of IACE."""
+    with Webhook() as webhook:
+        notify = webhook.settings()
+        daemon = Scripted(lambda: notify)
+        was_harmed = False
+        pages = 0
+        for number, (server, service, restarts) in enumerate([*phases, ("healthy", "fine", False)]):
+            daemon = Scripted(lambda: notify, daemon.notes) if restarts else daemon
+            is_harmed = server == "blocked" or service == "outage"
+            pages += is_harmed and not was_harmed
+            was_harmed = is_harmed
+            for second in (*range(0, 200, 10), 1000, 2390):
+                daemon.conditions = STEPS[server] + SERVICE_STEPS[service](second)
+                daemon.update(1000 + 2400 * number + second)
+                assert second < 150 or len(open_pages(webhook)) == is_harmed
+    assert sum((body["status"], body["severity"]) == ("problem", "critical") for body in webhook.bodies) == pages
+    assert webhook.unresolved() == []
 
 
 def service_messages(webhook, problem_at, length_s, restart_at=None, waits=None):
@@ -396,16 +440,30 @@ def test_the_waits_of_release_2_3_can_be_set(webhook):
     assert Waits(**configuration.load(None, {}, {}).problems.model_dump()) == Waits()
 
 
-@pytest.mark.parametrize(("calm_s", "status"), [(600, "update"), (3000, "problem")])
-def test_harm_after_a_long_warning_pages_again(webhook, calm_s, status):
-    """Its problem has never ended, but nobody watches a page that has been calm for half an hour."""
+@pytest.mark.parametrize(("calm_s", "pages"), [(40, 1), (600, 2), (3000, 2)])
+def test_harm_after_a_long_warning_pages_again(webhook, calm_s, pages):
+    """Its problem has never ended, but its page has."""
     daemon = Scripted(webhook.settings)
     for second in range(0, calm_s + 200, 20):
         is_calm = 100 <= second < 100 + calm_s
         harm = of_service("shop", news=(f"wave {int(second > 100)}",))
         daemon.conditions = [of_service("shop", "IaceSlowRatioUnhealthy") if is_calm else harm]
         daemon.update(1000 + second)
-    assert [body["status"] for body in webhook.bodies] == ["problem", status]
+    statuses = [body["status"] for body in webhook.bodies if body["alert"] == "IaceOutage"]
+    assert statuses == (["problem", "update"] if pages == 1 else ["problem", "resolved", "problem"])
+
+
+def test_a_calm_page_of_format_4_ends_after_an_upgrade(webhook):
+    """Its end says that the problem is not over."""
+    before = Scripted(webhook.settings, conditions=[of_service("shop")]).update(1000, 1040)
+    note = json.loads(before.notes[-1]) | {"version": 4}
+    (notice,) = note["notices"]
+    del notice["is_only_page"], notice["page"]["since_s"], notice["problem"]["calm_s"]
+    notice["page"] |= {"critical_s": 900.0, "is_forgotten": True}
+    notice["problem"]["alerts"] = [WARNINGS[0]]
+    Scripted(webhook.settings, [json.dumps(note)], [of_service("shop", WARNINGS[0])]).update(5000)
+    assert open_pages(webhook) == []
+    assert "the problem of shop is no longer critical" in webhook.bodies[1]["text"]
 
 
 @pytest.mark.parametrize("earlier", [[], [DRAINED]], ids=["a new problem", "after a drain"])
