@@ -1,12 +1,14 @@
-"""Verifies certificates alike on all supported versions of Python."""
+"""Creates the TLS context with which every outgoing connection verifies its server."""
 
-import ssl
+from ssl import VERIFY_X509_STRICT, SSLContext, create_default_context
 
 
-def accept_old_authorities(context: ssl.SSLContext) -> ssl.SSLContext:
-    """Let a client's context accept authorities without key identifiers, which Python refuses by default.
+def trust_context(*, cafile: str | None = None, cadata: str | None = None) -> SSLContext:
+    """Return a client's context that trusts these authorities, or else those of `SSL_CERT_FILE` or of the system.
 
-    Many companies have such authorities. Chain, dates, purpose and host name are verified as before.
+    Like curl, it accepts authorities without a key usage or key identifiers, as a plain `openssl req -x509` makes them.
+    Python refuses these by default. Chain, dates, purpose and host name are verified.
     """
-    context.verify_flags &= ~ssl.VERIFY_X509_STRICT
+    context = create_default_context(cafile=cafile, cadata=cadata)
+    context.verify_flags &= ~VERIFY_X509_STRICT
     return context

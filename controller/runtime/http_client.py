@@ -26,7 +26,7 @@ from controller.runtime.clock import left_s
 from controller.runtime.endpoint import Endpoint, Headers, Token, checked_token, proxy_for
 from metrics.errors import PlantUnavailableError
 from metrics.time_text import duration
-from metrics.tls_trust import accept_old_authorities
+from metrics.tls_trust import trust_context
 
 ANSWER_MAX_BYTES = 64 * 1024 * 1024
 _LINE_MAX_BYTES = 1024 * 1024
@@ -132,7 +132,7 @@ class Transport:
         content_type: str = "application/json",
         server: str = "the server",
         address: str = "the URL",
-        trust: Callable[[], ssl.SSLContext] = ssl.create_default_context,
+        trust: Callable[[], ssl.SSLContext] = trust_context,
         authority: str = "set SSL_CERT_FILE to its authority's certificate",
     ) -> None:
         self.answer_max_bytes = ANSWER_MAX_BYTES  # longer answers are refused
@@ -249,7 +249,7 @@ class Transport:
         host, port = (server.host, server.port) if proxy is None else (proxy.host, proxy.port)
         if server.scheme == "http":
             return http.client.HTTPConnection(host, port)
-        secured = http.client.HTTPSConnection(host, port, context=accept_old_authorities(self._trust()))
+        secured = http.client.HTTPSConnection(host, port, context=self._trust())
         if proxy is not None:
             secured.set_tunnel(server.host, server.port, proxy.headers)
         return secured

@@ -12,11 +12,13 @@ import json
 import os
 import ssl
 import sys
+from contextlib import suppress
 from http import HTTPStatus
 from http.client import HTTPException
+from ipaddress import ip_address, ip_network
 from urllib.error import HTTPError
 from urllib.parse import quote, urlsplit
-from urllib.request import Request, urlopen
+from urllib.request import HTTPSHandler, ProxyHandler, Request, build_opener, getproxies
 
 REFUSED = 77
 RIGHTS = "set CONSUL_HTTP_TOKEN to a token with `service:write` and `node:read`"
@@ -26,9 +28,25 @@ REACH = (
 )
 consul, service, verb, *chosen = sys.argv[1:]
 trust = ssl.create_default_context(cafile=os.environ.get("CONSUL_CACERT"))
+trust.verify_flags &= ~ssl.VERIFY_X509_STRICT  # as IACE, for authorities of a plain `openssl req -x509`
 trust.check_hostname = "CONSUL_CACERT" not in os.environ  # agents' certificates name no addresses
 if "CONSUL_CLIENT_CERT" in os.environ:
     trust.load_cert_chain(os.environ["CONSUL_CLIENT_CERT"], os.environ.get("CONSUL_CLIENT_KEY"))
+
+
+def proxies(url: str) -> dict[str, str]:
+    """The proxy for a URL, by IACE's rule: none for this machine, or for the hosts and networks in NO_PROXY."""
+    parts, variables = urlsplit(url), getproxies()
+    host, port = parts.hostname or "", parts.port or (443 if parts.scheme == "https" else 80)
+    for exception in ("localhost", "127.0.0.0/8", "::1", *variables.get("no", "").lower().split(",")):
+        name = exception.strip().removesuffix(f":{port}").strip("[]")
+        if name == "*" or f".{host}".endswith(f".{name.lstrip('*.')}"):
+            return {}
+        with suppress(ValueError):
+            if ip_address(host) in ip_network(name, strict=False):
+                return {}
+    proxy = variables.get(parts.scheme) or variables.get("all")
+    return {parts.scheme: proxy} if proxy else {}
 
 
 def ask(url: str, method: str = "GET", body: object = None, *, may_fail: bool = False) -> bytes:
@@ -36,7 +54,7 @@ def ask(url: str, method: str = "GET", body: object = None, *, may_fail: bool = 
     headers = {"X-Consul-Token": os.environ.get("CONSUL_HTTP_TOKEN", "")}
     request = Request(url, json.dumps(body).encode() if body else None, headers, method=method)
     try:
-        with urlopen(request, context=trust, timeout=10) as answer:
+        with build_opener(ProxyHandler(proxies(url)), HTTPSHandler(context=trust)).open(request, timeout=10) as answer:
             return bytes(answer.read())
     except HTTPError as error:
         if may_fail:

@@ -19,7 +19,6 @@ from itertools import accumulate
 from operator import attrgetter
 from pathlib import Path
 from typing import Any
-from urllib.error import HTTPError
 from urllib.parse import urlsplit
 
 from prometheus_client import exposition as text_format
@@ -156,8 +155,6 @@ class Exporter(Collector):
         try:
             push_to_gateway(url, JOB, self, dict(grouping), timeout=PUSH_DEADLINE_S, handler=handler)
         except Exception as error:  # a push must not fail a run that has ended
-            if isinstance(error, HTTPError):
-                error.close()  # it holds the connection
             raise StoreFailedError(f"the Pushgateway at {gateway} did not accept the metrics: {error}") from error
 
 

@@ -11,7 +11,6 @@ import base64
 import json
 import math
 import re
-import ssl
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -45,7 +44,7 @@ from metrics.store.line_protocol import (
 from metrics.store.rollups import Aggregate, Point, Sample
 from metrics.store.spool import BYTES_MAX, CLOSE_TIMEOUT_S, Outbox, Pace, Refused
 from metrics.store.sqlite import DiskSpace
-from metrics.tls_trust import accept_old_authorities
+from metrics.tls_trust import trust_context
 
 _COMPRESSION = 1  # level 2 saves a quarter of the bytes, and takes two thirds longer
 _SHAPE = re.compile(rb"((?:\\.|[^,\\ ])*)(?:\\.|[^\\ ])* ((?:\\.|[^=\\])*)", re.DOTALL)
@@ -158,7 +157,7 @@ class InfluxClient:
         self.target = target
         if urlsplit(target.url).scheme not in {"http", "https"}:
             raise StoreFailedError(f"{target.name}: the URL must begin with http:// or https://")
-        self._trust = accept_old_authorities(ssl.create_default_context(cafile=target.ca_file or None))
+        self._trust = trust_context(cafile=target.ca_file or None)
         self._client = InfluxDBClient(
             target.url,
             "",

@@ -29,6 +29,7 @@ from typing import Any, Self
 
 from controller.runtime.endpoint import parse_endpoint
 from controller.runtime.http_client import NoAnswerError, Transport
+from metrics.tls_trust import trust_context
 from testbed.real.child_process import ChildProcess, answers
 from testbed.real.real_servers import binary, free_port, need
 from testbed.real.served import ServedHttp
@@ -152,7 +153,7 @@ class ControlPlane:
     @cached_property
     def _transport(self) -> Transport:
         """It keeps its connections, since a handshake costs the server more than a request."""
-        trust = ssl.create_default_context(cafile=str(self.authority))
+        trust = trust_context(cafile=str(self.authority))
         return self._stack.enter_context(closing(Transport(parse_endpoint(self.url), trust=lambda: trust)))
 
     def kubectl(self, *arguments: str | Path, standard_input: str = "") -> str:

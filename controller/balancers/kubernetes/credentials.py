@@ -21,6 +21,7 @@ from typing import Any
 from controller.runtime.documents import DocumentError, LimitError, load_json, load_yaml, read_file
 from controller.runtime.processes import run_program
 from metrics.errors import ConfigInvalidError
+from metrics.tls_trust import trust_context
 
 _log = logging.getLogger(f"iace.{__name__}")
 
@@ -119,10 +120,8 @@ class Credentials:
 
     def trust(self) -> ssl.SSLContext:
         """The context for one connection; raises `OSError` or `ssl.SSLError` for an invalid certificate."""
-        if self.authority is None:
-            context = ssl.create_default_context()
-        else:
-            context = ssl.create_default_context(cadata=_read(self.authority).decode("ascii", "replace"))
+        authority = None if self.authority is None else _read(self.authority).decode("ascii", "replace")
+        context = trust_context(cadata=authority)
         if self.certificate is not None:
             # OpenSSL takes our own certificate from a file only.
             with tempfile.NamedTemporaryFile() as file:

@@ -25,7 +25,7 @@ from typing import TYPE_CHECKING, Any, NoReturn
 from urllib.parse import parse_qs, quote, urlsplit
 
 from controller.runtime.endpoint import proxy_for
-from metrics.tls_trust import accept_old_authorities
+from metrics.tls_trust import trust_context
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -116,6 +116,7 @@ def main() -> None:
     """Carry out the request."""
     request, outcome = Request(**json.loads(os.environ.pop(VARIABLE))), Outcome()
     logging.getLogger("apprise").addHandler(_Errors(outcome))
+    ssl.create_default_context = lambda *_, **__: trust_context()  # Apprise takes no context for mail, IRC or XMPP
     try:
         service = _service(request.url)
         if service is not None:
@@ -274,8 +275,14 @@ def _record_http(request: Request, outcome: Outcome) -> None:
         def build_connection_pool_key_attributes(self, request: Any, verify: Any, cert: Any = None) -> Any:  # noqa: ANN401
             """Trust the authorities of the system."""
             host, pool = super().build_connection_pool_key_attributes(request, verify, cert)
-            trust = {"ssl_context": accept_old_authorities(ssl.create_default_context())}
+            trust = {"ssl_context": trust_context()}
             return host, {**pool, **trust} if verify and host["scheme"] == "https" else pool
+
+        def cert_verify(self, conn: Any, url: str, verify: Any, cert: Any) -> None:  # noqa: ANN401
+            """Keep Requests from adding its own list of authorities."""
+            super().cert_verify(conn, url, verify, cert)
+            if verify is True:
+                conn.ca_certs = None
 
         def send(self, prepared: Any, *_: Any, **options: Any) -> Any:  # type: ignore[override]  # noqa: ANN401
             """Send a request, and end the attempt if the server asks for a pause."""

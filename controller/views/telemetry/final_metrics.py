@@ -8,12 +8,14 @@ from __future__ import annotations
 
 import errno
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from dataclasses import dataclass
+from http import HTTPStatus
 from pathlib import Path
 from tempfile import TemporaryFile
 from typing import TYPE_CHECKING
 
+from controller.runtime.endpoint import parse_endpoint
 from controller.runtime.files import write_atomically
 from controller.runtime.own_files import require_replaceable
 from metrics.errors import ConfigInvalidError, StoreFailedError, unwritable
@@ -81,13 +83,29 @@ class FinalMetrics:
     def push(self, snapshot: ExportSnapshot, monotonic_s: Callable[[], float], plant: str) -> str | None:
         """Push the metrics, if configured, in the group of `plant`; returns an error message or None."""
         if self.pushgateway is not None:
-            from prometheus_client.exposition import default_handler  # noqa: PLC0415 - most runs push nothing
-
             try:
-                _exporter(snapshot, monotonic_s).push(self.pushgateway, {"plant": plant}, default_handler)
+                _exporter(snapshot, monotonic_s).push(self.pushgateway, {"plant": plant}, _push_handler)
             except StoreFailedError as error:
                 return str(error)
         return None
+
+
+def _push_handler(
+    url: str, method: str, timeout: float | None, headers: list[tuple[str, str]], data: bytes
+) -> Callable[[], None]:
+    """A handler for `prometheus_client`, with the authorities, the proxy and the deadline of all other requests."""
+    from controller.runtime.http_client import Transport  # noqa: PLC0415 - most runs push nothing
+
+    def send() -> None:
+        gateway = parse_endpoint(url, "--pushgateway")
+        with closing(Transport(gateway, server="the Pushgateway", address="--pushgateway")) as transport:
+            answer = transport.request(
+                method, "", deadline_s=timeout or 0.0, body=data, repeatable=True, headers=dict(headers)
+            )
+        if answer.status >= HTTPStatus.MULTIPLE_CHOICES:
+            raise StoreFailedError(f"HTTP Error {answer.status}")
+
+    return send
 
 
 @contextmanager

@@ -9,6 +9,7 @@ import pytest
 
 from controller.runtime.endpoint import parse_endpoint, proxy_for
 from controller.runtime.http_client import NoAnswerError, Transport
+from metrics.tls_trust import trust_context
 from testbed.real.real_servers import binary
 from testbed.real.served import ServedHttp
 
@@ -106,7 +107,7 @@ def tunnel(authority, environment):
 
 
 def trusting(authority):
-    return lambda: ssl.create_default_context(cafile=authority / "server.crt")
+    return lambda: trust_context(cafile=authority / "server.crt")
 
 
 def test_https_goes_through_a_tunnel(tunnel, authority):
@@ -118,7 +119,7 @@ def test_https_goes_through_a_tunnel(tunnel, authority):
 @pytest.mark.usefixtures("tunnel")
 def test_certificates_are_checked_through_a_tunnel(authority):
     """A certificate for another host, or of an unknown authority, is refused."""
-    for url, trust in ((f"https://other.{SHOP}", trusting(authority)), (f"https://{SHOP}", ssl.create_default_context)):
+    for url, trust in ((f"https://other.{SHOP}", trusting(authority)), (f"https://{SHOP}", trust_context)):
         with pytest.raises(NoAnswerError, match="its certificate is not trusted"):
             get(url, trust=trust)
 

@@ -298,7 +298,7 @@ def test_a_push_that_fails_is_reported(gateway):
     """An answer that is no success, and no answer, are reported with the address and the reason."""
     gateway.handler.status = 400
     assert f"Pushgateway at {gateway.url} did not accept the metrics: HTTP Error 400" in push(gateway.url)
-    assert "refused" in push(f"http://127.0.0.1:{real_servers.free_port()}")
+    assert "nothing listens there" in push(f"http://127.0.0.1:{real_servers.free_port()}")
 
 
 def test_a_push_has_a_deadline(monkeypatch):
