@@ -72,6 +72,7 @@ def _save(options: argparse.Namespace, past: ServerPast, period: Period) -> Save
     from controller.replay.incidents import export
     from controller.replay.incidents.incident import read_incident, write_incident
     from controller.replay.incidents.replay import replay
+    from controller.runtime.files import PRIVATE_MODE
     from controller.runtime.own_files import require_replaceable
     from controller.views.report.report_files import writing
 
@@ -92,7 +93,7 @@ def _save(options: argparse.Namespace, past: ServerPast, period: Period) -> Save
         incident = export.with_earlier_counts(recorded, store, decisive)
     incident = export.completed(incident, past.server, decisive, past.events, daemon=past.run == DAEMON)
     with writing(options.save, "--save"):
-        write_incident(options.save, incident)
+        write_incident(options.save, incident, PRIVATE_MODE)
     expected, replayed = incident.expected, replay(read_incident(options.save))
     return {
         "file": str(options.save),

@@ -9,6 +9,7 @@ from contextlib import ExitStack, closing
 from controller.commands import parser as cli
 from controller.commands.progress import progress_bar
 from controller.runtime.data_dir import DAEMON, SERVERS, TELEMETRY, USUAL, has_journal, journal_path, run_numbers
+from controller.runtime.files import PRIVATE_MODE, PUBLIC_MODE
 from controller.runtime.leadership.journal_access import open_stored
 from controller.runtime.own_files import require_replaceable
 from controller.runtime.suggestions import suggestion
@@ -65,7 +66,7 @@ def write_page(options: argparse.Namespace, service: str | None) -> int:
         source = "iace govern" if run == DAEMON else f"run {run}"
         page = review_html(review, counts, f"{source}, service {service}" if service and services else source)
         totals = period_totals(review, counts)
-    write_file(options.html, page.encode(), "--html")
+    write_file(options.html, page.encode(), "--html", PRIVATE_MODE if run == DAEMON else PUBLIC_MODE)
     if options.format == "json":
         numbers = {
             "incidents": len(review.incidents),

@@ -13,8 +13,11 @@ from pathlib import Path
 
 from metrics.errors import ConfigInvalidError
 
+PUBLIC_MODE = 0o666
+PRIVATE_MODE = 0o600  # for whatever comes from the daemon's journal, which has operators' names and reasons
 
-def write_atomically(path: Path, content: bytes, mode: int = 0o666) -> Path:
+
+def write_atomically(path: Path, content: bytes, mode: int = PUBLIC_MODE) -> Path:
     """Write `content` to `path` atomically: after a crash there is the old file or the new one, never a partial one.
 
     Missing directories are created. The content is only ever visible to the users that `mode`, less the umask, allows,

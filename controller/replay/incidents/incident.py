@@ -16,7 +16,7 @@ from numpy.typing import NDArray
 
 from controller.replay.incidents.plain import from_plain, to_plain
 from controller.runtime.documents import FILE_BYTES_MAX, load_json, read_file
-from controller.runtime.files import write_atomically
+from controller.runtime.files import PUBLIC_MODE, write_atomically
 from controller.runtime.format_version import VERSION_KEY, check_version
 from controller.views.past.episodes import Decision, decision_in
 from metrics.errors import BadDataError
@@ -130,13 +130,13 @@ def outcome_in(events: Iterable[Event], server: str, near_s: float | None) -> Ou
     return min(decided, key=rank, default=Outcome(Decision.NONE))
 
 
-def write_incident(path: Path, incident: Incident) -> None:
+def write_incident(path: Path, incident: Incident, mode: int = PUBLIC_MODE) -> None:
     """Write the file, whole or not at all; raises `OSError`."""
     head = {VERSION_KEY: VERSION, "expected": to_plain(incident.expected), **to_plain(replace(incident, ticks=()))}
     lines = [f"{json.dumps(name)}: {json.dumps(value)}," for name, value in head.items()]
     ticks = ",\n".join(json.dumps(tick, separators=(",", ":")) for tick in _changes(incident.ticks))
     content = "\n".join(["{", *lines, '"ticks": [', ticks, "]}", ""]).encode()
-    write_atomically(path, gzip.compress(content, compresslevel=6, mtime=0) if path.suffix == ".gz" else content)
+    write_atomically(path, gzip.compress(content, compresslevel=6, mtime=0) if path.suffix == ".gz" else content, mode)
 
 
 def read_incident(path: Path) -> Incident:

@@ -1,4 +1,4 @@
-"""Hides operators' names, what they wrote, and examples of requests from clients without a token.
+"""Hides operators' names, what they wrote, examples of requests and a ledger's damage from clients without a token.
 
 A proxy on the same machine looks like a local client, so such an answer may reach anybody. Names and reasons stand in
 the middle of many sentences, also of journaled ones. So they are collected from the journal, and hidden by their text.
@@ -9,6 +9,7 @@ import threading
 from collections.abc import Iterable, Mapping
 from typing import Any, NamedTuple
 
+from controller.views.alerting.alerts import by_name
 from controller.views.report.event_text import printable
 from state.exit_codes import ExitCode
 from state.journal.journal import Journal
@@ -29,6 +30,12 @@ _PERSONAL_FIELDS = ("by", "owner", "reason", "key")  # the endings of their name
 _DISTINCT_LENGTH = 20  # a shorter reason, such as "slow", may also be a part of IACE's own sentences
 # The route of requests, as in "errors for GET /blog/alice". Clients choose its words.
 _ROUTE = re.compile(r"(?:(?<=\bfor )(?:[A-Z]+ )?|(?<=\bon )[A-Z]+ )/\S*?(?=[,;:.)]?(?:\s|\Z))")
+# The rest of these sentences names a ledger's accounts and amounts.
+_ABOUT_LEDGER = (
+    by_name()["IaceLedgerDamaged"].sentence.partition("{")[0],
+    by_name()["IaceClusterCheckFailed"].sentence.format(subject="plant.replication", what=""),
+)
+_LEDGER_FINDING = re.compile(f"({'|'.join(map(re.escape, _ABOUT_LEDGER))}).+", re.IGNORECASE | re.DOTALL)
 _WORD = re.compile(r"\w+")
 _BEFORE_NAME = re.compile(r"(?<![\w/-])")
 _AFTER_NAME = re.compile(r"(?![\w/-])")
@@ -105,7 +112,7 @@ class PersonalTexts:
         if field == "route":
             return value and HIDDEN
         if " " in value:
-            return _ROUTE.sub(HIDDEN, self._hidden_in_text(value))
+            return _ROUTE.sub(HIDDEN, self._hidden_in_text(_LEDGER_FINDING.sub(rf"\1{HIDDEN}", value)))
         # A single word is mostly the name of a server or a status, which stays even if a token has the same name.
         return HIDDEN if field.endswith(_PERSONAL_FIELDS) and self._hidden_in_text(value) != value else value
 

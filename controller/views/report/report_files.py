@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any, cast
 
 from controller.runtime.data_dir import DAEMON, DATA_DIR, PROPOSALS, command_options
-from controller.runtime.files import json_bytes, jsonable, write_atomically
+from controller.runtime.files import PRIVATE_MODE, PUBLIC_MODE, json_bytes, jsonable, write_atomically
 from controller.runtime.optional_outputs import optional_output, say_on_stderr
 from controller.runtime.own_files import is_replaceable, require_replaceable
 from controller.views.report.documents import PhaseFields, ProposalSummary, RunDescription, RunReport
@@ -43,6 +43,9 @@ def write(
 ) -> list[Path]:
     """Write the files, each atomically, and return their paths. The summary and the picture are optional.
 
+    The daemon's report is as private as its journal. A run takes no commands of operators, and a pipeline may upload
+    its report as another account.
+
     Args:
         record: a run that has ended.
         directory: created if missing; an older report of IACE in it is replaced.
@@ -60,35 +63,39 @@ def write(
     report = document(record, journal_tip=journal_tip, proposals=proposals)
     proposals_path = str(proposals_dir or PROPOSALS)
     journal = command_options(data_dir, run)
-    paths = write_files(directory, {"report.json": json_bytes(report), "junit.xml": junit_xml(record)})
+    mode = PRIVATE_MODE if run == DAEMON else PUBLIC_MODE
+    paths = write_files(directory, {"report.json": json_bytes(report), "junit.xml": junit_xml(record)}, mode)
     optional = {
         "report.md": lambda: markdown(record, report, proposals_path, journal=journal, daemon=run == DAEMON).encode(),
         "kpis.png": lambda: kpis_png(record),
     }
-    return paths + write_optional_files(directory, optional, say)
+    return paths + write_optional_files(directory, optional, say, mode)
 
 
-def write_files(directory: Path, contents: Mapping[str, bytes]) -> list[Path]:
+def write_files(directory: Path, contents: Mapping[str, bytes], mode: int = PUBLIC_MODE) -> list[Path]:
     """Write files of a report by their names, each atomically, and return their paths; errors as for `write`."""
-    return [write_file(directory / name, content, "--report") for name, content in contents.items()]
+    return [write_file(directory / name, content, "--report", mode) for name, content in contents.items()]
 
 
-def write_file(path: Path, content: bytes, option: str) -> Path:
+def write_file(path: Path, content: bytes, option: str, mode: int = PUBLIC_MODE) -> Path:
     """Write a file atomically, unless that replaces one of others; `option` names it. Errors as for `write`."""
     require_replaceable(path, option)
     with writing(path.parent, option):
-        return write_atomically(path, content)
+        return write_atomically(path, content, mode)
 
 
 def write_optional_files(
-    directory: Path, renderers: Mapping[str, Callable[[], bytes]], say: Callable[[str], None] = say_on_stderr
+    directory: Path,
+    renderers: Mapping[str, Callable[[], bytes]],
+    say: Callable[[str], None] = say_on_stderr,
+    mode: int = PUBLIC_MODE,
 ) -> list[Path]:
     """Render and write further files of a report, and return the paths of those that have not failed."""
     paths = []
     for name, render in renderers.items():
         with optional_output(directory / name, say):
             try:
-                paths += write_files(directory, {name: render()})
+                paths += write_files(directory, {name: render()}, mode)
             except Exception:
                 remove_old(directory, [name])  # a daemon's earlier picture would contradict its new report
                 raise

@@ -1,17 +1,22 @@
 """Without a token, no answer has the names of operators, what they wrote, or examples of requests."""
 
 import json
+import stat
 from contextlib import closing
 
 import pytest
 from governed_fleet import GoverningFleet
 
+from controller import cli
+from controller.cluster.ledger.replicas import REPLICATION
 from controller.config.settings import ApiSettings
 from controller.runtime.leadership import plant_lease
+from controller.views.alerting.alerts import by_name
 from controller.views.api.client import ApiClient
 from controller.views.api.personal_texts import HIDDEN, PersonalTexts
 from controller.views.api.server import STREAM, ApiServer, create_app
 from controller.views.api.tokens import Role, TokenFile
+from controller.views.report import report_files
 from metrics.errors import StoreFailedError
 from state import action
 from state.exit_codes import ExitCode
@@ -79,6 +84,46 @@ def test_no_route_has_anything_personal_without_a_token(governed):
     token = TokenFile(governed.directory / "tokens.json").create("dashboard", Role.VIEWER)
     journal = all_answers(governed, {"Authorization": f"Bearer {token}"})["/api/journal"]
     assert all(word in journal for word in PERSONAL)
+
+
+@pytest.mark.parametrize("fault", [{"kind": "inflation", "magnitude": 1}, {"kind": "tampering"}], ids=str)
+def test_no_route_has_the_findings_in_a_ledger_without_a_token(tmp_path, fault):
+    """They name accounts and amounts. Everybody still learns that the ledger is damaged."""
+    governed = Governing(tmp_path).governing()
+    governed.inject({"id": "fault", **fault})
+    governed.ticks(40)
+    governed.daemon._publish_status(at_once=True)
+    governed.daemon.journal_problems()
+    findings = [json.dumps(text.lower())[1:30] for text in governed.daemon.metrics().checks.ledger_failures.values()]
+    anonymous = all_answers(governed, {})
+    token = TokenFile(governed.directory / "tokens.json").create("dashboard", Role.VIEWER)
+    state = all_answers(governed, {"Authorization": f"Bearer {token}"})["/api/control/state"]
+    governed.daemon.stop(ExitCode.TERMINATED, "TERMINATED")
+    governed.die()
+    governed.lease.__exit__(None, None, None)
+    assert {finding in state for finding in findings} == {True}
+    assert [path for path, text in anonymous.items() if any(finding in text for finding in findings)] == []
+    assert 'iace_status{alert="iaceledgerdamaged"' in anonymous["/metrics"]
+
+
+def test_an_outdated_balance_is_hidden_too():
+    """It is no damage, but its text names the account."""
+    sentence = by_name()["IaceClusterCheckFailed"].sentence.format(subject=REPLICATION, what="a balance of acme")
+    assert PersonalTexts().hidden_in(sentence).endswith(f"{REPLICATION}: {HIDDEN}")
+
+
+@pytest.mark.parametrize("governed", ["fleet"], indirect=True)
+def test_other_accounts_cannot_read_the_reports_of_a_daemon(governed):
+    """That includes those which replace the readable ones of an earlier release."""
+    reports = governed.directory / "reports"
+    governed.daemon.write_report(reports)
+    for path in reports.iterdir():
+        path.chmod(0o644)
+    governed.daemon.write_report(reports)
+    assert cli.main(["report", "--html", str(reports / "page.html"), "--data-dir", str(governed.directory)]) == 0
+    assert "zoltana" in (reports / "page.html").read_text()
+    modes = {path.name: stat.S_IMODE(path.stat().st_mode) for path in reports.iterdir()}
+    assert modes == dict.fromkeys((*report_files.FILES, "page.html"), 0o600)
 
 
 def test_the_status_hides_them_while_the_journal_cannot_be_read(governed, monkeypatch):

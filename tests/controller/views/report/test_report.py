@@ -162,6 +162,13 @@ def test_writing_replaces_an_older_report(healthy_run, tmp_path, written):
     assert sorted(path.name for path in tmp_path.iterdir()) == ["junit.xml", "kpis.png", "report.json", "report.md"]
 
 
+def test_the_report_of_a_run_follows_the_umask(healthy_run, tmp_path):
+    """A pipeline may run IACE in a container, and upload the report as another account."""
+    (tmp_path / "usual").touch()
+    report_files.write(healthy_run, tmp_path, journal_tip=TIP, proposals=(), run=1)
+    assert {path.stat().st_mode for path in tmp_path.iterdir()} == {(tmp_path / "usual").stat().st_mode}
+
+
 def test_a_killed_run_leaves_no_earlier_report(healthy_run, tmp_path, monkeypatch):
     """Otherwise a pipeline would publish the earlier run's results as those of this run."""
     report_files.write(healthy_run, tmp_path, journal_tip=TIP, proposals=())
