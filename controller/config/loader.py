@@ -24,6 +24,7 @@ from pydantic import BaseModel, TypeAdapter, ValidationError
 from controller.config.files import DEFAULT_FILE, ENV_FILE, ENV_PREFIX, FILE_BYTES_MAX, read_failure, read_start
 from controller.config.marks import System, system_of
 from controller.config.problem_text import problem_text, setting_type
+from controller.config.rehearsal import is_rehearsal, without_production
 from controller.config.rules import rule_problems
 from controller.config.settings import Config
 from controller.config.sizes import PAIR, for_size
@@ -102,7 +103,7 @@ class Source:
 
     Attributes:
         path, overrides, environ, overridden: as for `load`.
-        governs: the configuration decides which plant is governed, so `check_plant_kind` applies.
+        governs: the configuration decides which plant is governed, so `check_plant_kind` and `rehearsal.py` apply.
     """
 
     path: Path | None
@@ -135,6 +136,9 @@ class Source:
         for section, settings in self.overrides.items():
             values_by_key = {key: value(lower) if callable(value) else value for key, value in settings.items()}
             flags[section] = {key: value for key, value in values_by_key.items() if value is not None}
+        if self.governs and is_rehearsal(lower, flags):
+            values = without_production(values or {})
+            variables = without_production(variables)
         layers = (
             _Layer(values or {}, f"in {source}", text),
             _Layer(variables, "from {variable}"),

@@ -1,6 +1,6 @@
 # A job for GitHub Actions that deploys a new version to a few servers, judges it, and goes on or back.
 # Copy it to .github/workflows/deploy.yml. docs/ci.md says which variables and which deploy.sh it needs.
-# A self-hosted runner other than Ubuntu needs its own Python 3.14, with venv.
+# A self-hosted runner other than Ubuntu needs its own `python3.14`, with venv.
 name: deploy
 on: {push: {branches: [main]}}
 permissions: {contents: read}
@@ -26,7 +26,7 @@ jobs:
         with: {python-version: "3.14"}
         continue-on-error: true # it has no builds for systems such as Debian, where the runner's own Python is used
       - name: Make an environment
-        run: python3 -m venv --clear "$RUNNER_TEMP/iace" && echo "$RUNNER_TEMP/iace/bin" >>"$GITHUB_PATH"
+        run: python3.14 -m venv --clear "$RUNNER_TEMP/iace" && echo "$RUNNER_TEMP/iace/bin" >>"$GITHUB_PATH"
       - {name: Install, run: pip install -c iace/constraints.txt ./iace}
       - {id: canary, name: Deploy to a few servers, run: ./deploy.sh canary "$VERSION"}
       - name: May it go on?

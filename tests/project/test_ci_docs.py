@@ -8,8 +8,10 @@ the environment make the runs short.
 import json
 import os
 import re
+import select
 import shlex
 import shutil
+import socket
 import subprocess
 import sys
 import sysconfig
@@ -215,11 +217,15 @@ def test_both_services_install_what_stands_at_the_tag(service, repository, tmp_p
 def test_both_services_check_the_configuration(service):
     """The configuration is valid, and a faulty node is isolated: a simulated one, not one of the real cluster."""
     plant = f'[plant]\nkind = "http"\nurl = "{service.plant}"\nallow_fault_injection = true\n'
-    (service.directory / "iace.toml").write_text(f"{plant}[isolation]\nfraction_max = 0.2\n")
     _, *commands = steps("configuration").values()
     assert commands == GITLAB["configuration"]["script"]
-    for command in commands:
-        service.succeed(command)
+    with socket.create_server(("127.0.0.1", 0)) as influxdb:
+        address = f"http://127.0.0.1:{influxdb.getsockname()[1]}"
+        production = f'{plant}mode = "approve"\n[influxdb]\nurl = "{address}"\n'
+        (service.directory / "iace.toml").write_text(f"{production}[isolation]\nfraction_max = 0.2\n")
+        for command in commands:
+            service.succeed(command)
+        assert select.select([influxdb], [], [], 0)[0] == []
     report = json.loads((service.directory / "reports" / "report.json").read_text())
     assert [isolation["node"] for isolation in report["isolations"] if isolation["probe"] is None]
     assert service.plant not in json.dumps(report["run"])
@@ -313,7 +319,8 @@ def test_a_self_hosted_runner_may_use_its_own_python(tmp_path):
     """If GitHub has no Python for it, the job goes on, and installs into an environment instead of the system."""
     setup, environment_step = yaml.safe_load(DEPLOYMENTS[0])["jobs"]["deploy"]["steps"][2:4]
     assert (setup["uses"].partition("@")[0], setup["continue-on-error"]) == ("actions/setup-python", True)
-    variables = {"PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}", "RUNNER_TEMP": str(tmp_path)}
+    (tmp_path / "python3").symlink_to(shutil.which("false"))  # that of the system is too old
+    variables = {"PATH": f"{tmp_path}:{Path(sys.executable).parent}:{os.environ['PATH']}", "RUNNER_TEMP": str(tmp_path)}
     variables["GITHUB_PATH"] = str(tmp_path / "path")
     subprocess.run(["bash", "-e", "-c", environment_step["run"]], env=variables, check=True)
     assert Path((tmp_path / "path").read_text().strip(), "pip").is_file()
