@@ -142,7 +142,7 @@ def log_limits() -> str:
         ("a line", line, "the line counts as unread"),
         (
             "zero bytes of a truncated log",
-            f"{holes.STORED_BYTES_MAX >> 30} GiB, in bzip2 or xz {packed_zeros}; any number in a sparse file",
+            f"{holes.STORED_BYTES_MAX >> 30} GiB, in bzip2, xz or zstd {packed_zeros}; any number in a sparse file",
             "refused",
         ),
         ("servers, services", names, "refused; in a live log, lines with further ones count as unread"),
@@ -152,7 +152,7 @@ def log_limits() -> str:
         ("a template in `--as format=`", f"{formats.TEMPLATE_MAX:,} characters", "refused"),
         ("files", overlap, "refused; further overlapping ones are read later"),
         ("an answer of Loki", _size(files.LOKI_BYTES_MAX), "refused"),
-        ("gzip, bzip2, xz", "as gzip for recordings", "refused"),
+        ("gzip, bzip2, xz, zstd", "as gzip for recordings", "refused"),
         ("text before a file's first request", head, "the file is not taken for a log"),
         ("each source of a live log", live, "the excess is skipped"),
     )

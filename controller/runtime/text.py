@@ -13,6 +13,7 @@ import lzma
 import re
 import zlib
 from collections.abc import Callable, Iterable, Iterator
+from compression import zstd
 from typing import IO, Any
 
 BLOCK_BYTES = 1 << 20
@@ -22,11 +23,13 @@ TEXT_BYTES_MAX = 10_000_000_000
 UNPACKED_TIMES_MAX, UNPACKED_FREE_BYTES = 200, 16_000_000  # recordings shrink to a tenth or so, logs to a fiftieth
 BLANK_LINES_MAX = 1_100_000  # more than the other lines; a spreadsheet may write all of its 1,048,576 rows
 
-DAMAGE = (EOFError, zlib.error, gzip.BadGzipFile, lzma.LZMAError)  # that reading compressed data raises
+DAMAGE = (EOFError, zlib.error, gzip.BadGzipFile, lzma.LZMAError, zstd.ZstdError)  # of compressed data
 UNPACKERS: dict[bytes, Callable[[IO[bytes]], io.BufferedIOBase]] = {
     b"\x1f\x8b": gzip.open,
     b"BZh": bz2.open,
     b"\xfd7zXZ": lzma.open,
+    b"\x28\xb5\x2f\xfd": zstd.open,
+    b"\x50\x2a\x4d\x18": zstd.open,  # pzstd begins with a skippable frame
 }  # by the first bytes of a file, since names often lie
 
 _MARK = "\ufeff"

@@ -37,7 +37,8 @@ UNREAD_MAX = 200_000  # lines of a file before its first request
 
 _Blocks = Generator[tuple[Requests, int]]
 
-_OTHER_PACKERS = {b"\x28\xb5\x2f\xfd": "zstd -dc", b"PK\x03\x04": "unzip -p", b"LPKSHHRH": "journalctl --file"}
+_OTHER_PACKERS = {b"PK\x03\x04": "unzip -p", b"LPKSHHRH": "journalctl --file"}
+_PACKED = (".gz", ".bz2", ".xz", ".zst")
 _LOKI_ANSWER = re.compile(rb'\s*\{\s*"status"\s*:\s*"success"\s*,\s*"data"\s*:\s*\{\s*"resultType"\s*:\s*"streams"')
 _LOKI_ENTRY = re.compile(rb'\[\s*"(\d{19})"\s*,\s*("(?>[^"\\]++|\\.)*+")')
 _HINT_OF_REQUESTS = re.compile(rb"HTTP/|GET|POST|[sS]tatus|_code")
@@ -280,7 +281,7 @@ def _listed(paths: Sequence[Path]) -> list[tuple[Path, bool]]:
             if (
                 file.is_file()
                 and not is_hidden
-                and not (file.suffix == ".gz" and file.with_suffix("").exists() and file.stem[-1:].isdecimal())
+                and not (file.suffix in _PACKED and file.with_suffix("").exists() and file.stem[-1:].isdecimal())
             ):
                 files.setdefault(os.path.realpath(file), (file, False))
         if len(files) > FILES_MAX:

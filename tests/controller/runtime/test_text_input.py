@@ -3,6 +3,7 @@
 import bz2
 import gzip
 import io
+from compression import zstd
 
 import pytest
 
@@ -30,7 +31,7 @@ def lines(raw, encoding=None, **limits):
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-le", "utf-16-be", "utf-32"])
 @pytest.mark.parametrize("end", ["\n", "\r\n", "\r"])
-@pytest.mark.parametrize("pack", [bytes, gzip.compress, bz2.compress])
+@pytest.mark.parametrize("pack", [bytes, gzip.compress, bz2.compress, zstd.compress])
 def test_all_encodings_give_the_same_text(encoding, end, pack):
     """Whatever the encoding, the line ends and the packing are, the lines are the same."""
     raw = TEXT.replace("\n", end).encode(encoding)
@@ -76,7 +77,9 @@ def test_a_line_without_end_is_refused():
     ("raw", "expected"),
     [
         (b"PK\x03\x04rest", "is binary data, not text: unpack it, or export it as CSV"),
-        (b"\x28\xb5\x2f\xfd\x04\x00rest", "is binary data"),
+        (b"\x04\x22\x4d\x18\x04\x00rest", "is binary data"),
+        (b"\x28\xb5\x2f\xfd\x04\x00rest", "damaged or cut off"),
+        (zstd.compress(TEXT.encode() * 9)[:30], "damaged or cut off"),
         (gzip.compress(TEXT.encode() * 9, mtime=0)[:30], "damaged or cut off"),
     ],
 )

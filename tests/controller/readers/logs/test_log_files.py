@@ -3,6 +3,7 @@ import gzip
 import io
 import json
 import lzma
+from compression import zstd
 from itertools import pairwise
 
 import pytest
@@ -52,6 +53,8 @@ SAVED = {
     "gzip": lambda text: gzip.compress(text[:999].encode()) + gzip.compress(text[999:].encode()),
     "bzip2": lambda text: bz2.compress(text.encode()),
     "xz": lambda text: lzma.compress(text.encode(), preset=0),
+    "zstd": lambda text: zstd.compress(text[:999].encode()) + zstd.compress(text[999:].encode()),
+    "pzstd": lambda text: b"\x50\x2a\x4d\x18\x04\0\0\0size" + zstd.compress(text.encode()),
 }
 
 
@@ -207,7 +210,7 @@ def test_a_table_of_intervals_is_no_log(tmp_path, text):
         ("10.0.0.9:1 [03/Dec/2026:08:00:00.000] db db/db1 0/0/5 212 -- 1/1/1/1/0 0/0\n", "option httplog"),
         ("2026/12/03 08:00:00 [error] 7#7: *1 connect() failed\n", "error log"),
         ("GET /cart HTTP/1.1 took long\n", "--as format="),
-        (b"\x28\xb5\x2f\xfd", "zstd -dc"),
+        (b"PK\x03\x04", "unzip -p"),
     ],
 )
 def test_a_log_that_cannot_be_read_names_the_cause(tmp_path, text, cause):
@@ -309,13 +312,24 @@ def test_a_damaged_record_does_not_hide_the_rest_of_its_list(tmp_path):
 
 
 @pytest.mark.parametrize("is_pipe", [False, True])
-@pytest.mark.parametrize("pack", [bytes, gzip.compress, bz2.compress, lambda data: lzma.compress(data, preset=0)])
+@pytest.mark.parametrize(
+    "pack", [bytes, gzip.compress, bz2.compress, zstd.compress, lambda data: lzma.compress(data, preset=0)]
+)
 @pytest.mark.parametrize("name", ["haproxy", "table"])
 def test_a_long_hole_is_skipped(tmp_path, monkeypatch, name, pack, is_pipe):
     """Its zeros do not count towards the limit of compression. It ends just before the end of a block."""
     content = pack(bytes(1 << 20)) * 20 + pack(bytes((1 << 20) - 3) + log_text(name, REQUESTS).encode())
     as_input(monkeypatch, content)
     assert read(STANDARD_INPUT if is_pipe else saved(tmp_path, content))[0] == EXPECTED
+
+
+@pytest.mark.parametrize("suffix", [".gz", ".bz2", ".xz", ".zst"])
+def test_an_archive_that_logrotate_still_writes_is_left_out(tmp_path, suffix):
+    """Its requests would count twice."""
+    text = log_text("haproxy", REQUESTS)
+    saved(tmp_path, text, "access.log.1")
+    saved(tmp_path, zstd.compress(text.encode()), f"access.log.1{suffix}")
+    assert read(tmp_path)[0] == EXPECTED
 
 
 def test_a_hole_of_the_file_system_is_not_read(tmp_path, monkeypatch):
@@ -331,7 +345,7 @@ def test_a_hole_of_the_file_system_is_not_read(tmp_path, monkeypatch):
         read(saved(tmp_path, gzip.compress(bytes(5 << 20))))
 
 
-@pytest.mark.parametrize("pack", [bz2.compress, lambda data: lzma.compress(data, preset=0)])
+@pytest.mark.parametrize("pack", [bz2.compress, zstd.compress, lambda data: lzma.compress(data, preset=0)])
 def test_a_tiny_archive_of_zeros_is_refused_early(tmp_path, monkeypatch, pack):
     """Only its beginning is unpacked, although all of it would stay below the limit for zeros."""
     monkeypatch.setattr("controller.readers.logs.holes.PACKED_FREE_BYTES", 4 << 20)
