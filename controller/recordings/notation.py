@@ -28,6 +28,7 @@ from zoneinfo import ZoneInfo
 import numpy as np
 
 from controller.recordings.samples import Floats, Intake
+from controller.runtime.local_time import LocalOrder
 from metrics.errors import BadDataError
 
 WORDS = tomllib.loads(Path(__file__).with_name("words.toml").read_text(encoding="utf-8"))
@@ -299,7 +300,6 @@ YEAR_MIN, YEAR_MAX = 2015, 2099  # of dates with two digits for the year
 ORDERS = {"day-first": (2, 1, 0), "month-first": (2, 0, 1), "year-first": (0, 1, 2)}  # where year, month and day are
 _UNITS = ((1e17, 1e9), (1e14, 1e6), (1e11, 1e3))  # from there on a number counts ns, µs, ms
 _SECONDS_MAX = 1e11  # the year 5138
-_BACK = timedelta(minutes=30)  # clocks go back by an hour, and rows of one moment come in any order
 _NO_YEAR = datetime(1, 1, 1)  # noqa: DTZ001 - the default of a text without a year
 
 # 03/12/26, 261203
@@ -331,8 +331,7 @@ class Times:
         self._is_local = False  # a time without a zone was read
         self._shared_names: set[str] = set()  # of zones, as they were read
         self._dates: dict[NumericDate, date] = {}
-        self._previous: datetime | None = None
-        self._is_second_pass = False
+        self._order = LocalOrder()
 
     def column(self, cells: Sequence[str]) -> Floats:
         """The times in a column, s since 1970, NaN for none."""
@@ -423,12 +422,7 @@ class Times:
             self._shared_names |= _SHARED_NAMES & {zone_name}
             return moment.replace(tzinfo=UTC).timestamp() - 3600.0 * _ZONE_HOURS.get(zone_name, NAN)
         self._is_local = True
-        if second.utcoffset() == first.utcoffset() or second.timestamp() < first.timestamp():
-            self._is_second_pass = False
-        elif self._previous is not None and _BACK < self._previous - moment < 3 * _BACK:
-            self._is_second_pass = True
-        self._previous = moment
-        return (second if self._is_second_pass else first).timestamp()
+        return self._order.unix_s(first.timestamp(), max(second.timestamp() - first.timestamp(), 0.0))
 
 
 @cache

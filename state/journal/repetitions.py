@@ -15,6 +15,7 @@ from bisect import bisect_right
 from collections import defaultdict
 from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
+from datetime import UTC, datetime
 from enum import StrEnum
 from functools import cache, partial
 from itertools import pairwise
@@ -39,6 +40,8 @@ PAUSE_TIMES = 10.0  # a pause of so many usual ones ends a series of frequent fa
 REGULAR_SHARE, REGULAR_WITHIN = 0.8, 0.05  # so many pauses differ by at most this part from the usual one
 REGULAR_CHANCE = 0.09  # that a random pause does
 
+_LATEST_S = 1e11  # that has a date; a recording may have any times
+_CLOCK_CHANGE_MONTHS = (3, 4, 9, 10, 11)
 _NIGHT_FROM_S, _NIGHT_UNTIL_S = 22 * HOUR_S, 6 * HOUR_S
 _WEEKDAYS = ("Thursday", "Friday", "Saturday", "Sunday", "Monday", "Tuesday", "Wednesday")  # from 1970-01-01 on
 
@@ -177,7 +180,8 @@ def find_repetitions(
     """The patterns in a past that ends at `now_s`, oldest first.
 
     A scheduled job follows UTC or the time zone of `utc_offset`, which may have daylight saving time. Times of day are
-    stated in that zone if the faults fit it as well as UTC.
+    stated in that zone if the faults fit it as well as UTC. A job in any other zone may move by an hour in spring
+    and autumn.
     """
     zones = [_utc] if utc_offset is None else [utc_offset, _utc]
     remaining = sorted(occurrences, key=attrgetter("since_s"))
@@ -258,7 +262,7 @@ def _scheduled(occurrences: list[Occurrence], now_s: float, zones: Sequence[UtcO
     incidents = as_incidents(occurrences)
     for period_s in (DAY_S, WEEK_S):
         while schedules := [schedule for zone in zones for schedule in _schedules(incidents, period_s, zone)]:
-            best = max(schedules, key=lambda schedule: schedule.times)
+            best = _across_clock_change(max(schedules, key=attrgetter("times")), incidents)
             members = _with_relapses(best, incidents)
             incidents = [incident for incident in incidents if id(incident) not in members]
             faults = sorted((fault for group in members.values() for fault in group), key=attrgetter("since_s"))
@@ -289,6 +293,23 @@ def _schedules(incidents: Sequence[list[Occurrence]], period_s: float, zone: Utc
             chance = chance_of(min(times, all_periods) - 1) * len(incidents) * len(SPREADS_S)
             if times >= max(TIMES_MIN, periods / 2) and chance <= CHANCE_MAX:
                 yield _Schedule(times, periods, period_s, zone, [by_period[key] for key in sorted(by_period)])
+
+
+def _across_clock_change(schedule: _Schedule, incidents: Sequence[list[Occurrence]]) -> _Schedule:
+    """The schedule, with the periods before or after it in which its job was an hour off, as its clocks had changed."""
+    members = set(map(id, schedule.incidents))
+    half_s = schedule.period_s / 2
+    candidates = [schedule]
+    for change_s in (schedule.incidents[0][0].since_s - half_s, schedule.incidents[-1][0].since_s + half_s):
+        month = datetime.fromtimestamp(min(change_s, _LATEST_S), UTC).month
+        for step_s in (-HOUR_S, HOUR_S) if month in _CLOCK_CHANGE_MONTHS else ():
+            longer = _schedules(incidents, schedule.period_s, partial(_changed_offset, schedule.zone, change_s, step_s))
+            candidates += (candidate for candidate in longer if members <= set(map(id, candidate.incidents)))
+    return max(candidates, key=attrgetter("times"))
+
+
+def _changed_offset(zone: UtcOffset, change_s: float, step_s: float, unix_s: float) -> float:
+    return zone(unix_s) + (step_s if unix_s < change_s else 0.0)
 
 
 def _with_relapses(schedule: _Schedule, incidents: Iterable[list[Occurrence]]) -> dict[int, list[Occurrence]]:

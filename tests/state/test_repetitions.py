@@ -1,7 +1,7 @@
 """Faults that repeat are one finding, and faults at random times have no pattern."""
 
 import random
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from zoneinfo import ZoneInfo
 
 import pytest
@@ -104,6 +104,25 @@ def test_a_job_keeps_its_hour_when_the_clocks_change(job_zone, hours):
     (text,) = texts([fault(start_s, 1800) for start_s in starts_s], zone=BERLIN)
     assert f"every night from {hours}" in text
     assert "7 times" in text
+
+
+@pytest.mark.parametrize("job_zone", ["Europe/Berlin", "America/Los_Angeles", "Australia/Sydney"])
+@pytest.mark.parametrize("first_day", [(2026, 9, 26), (2026, 10, 17), (2027, 3, 6), (2027, 3, 20)], ids=str)
+@pytest.mark.parametrize("period_days", [1, 7])
+def test_a_job_in_another_zone_stays_one_pattern_when_its_clocks_change(job_zone, first_day, period_days):
+    """IACE's machine runs in UTC. No night begins a new pattern, which would be reported again."""
+    first = datetime(*first_day, 4, tzinfo=ZoneInfo(job_zone))
+    days = range(-7 * period_days, 22, period_days)
+    faults = [fault((first + timedelta(days=day)).timestamp() - MONDAY, 600) for day in days]
+    for count in range(4, len(faults) + 1):
+        (repetition,) = find_repetitions(faults[:count], faults[count - 1].until_s)
+        assert len(repetition.occurrences) == count
+
+
+def test_a_fault_an_hour_late_in_winter_is_no_repeat():
+    """No clocks change then."""
+    faults = [*nightly(range(5)), fault(5 * DAY + 3 * HOUR, 1800)]
+    assert texts(faults) == [EVERY_NIGHT.format(5)]
 
 
 def test_night_is_a_local_time():

@@ -20,6 +20,7 @@ from controller.readers.logs.servers import SERVERS_MAX, SERVICES_MAX, Places
 from controller.readers.logs.spans import Indices, Spans, Text, keys_from
 from controller.readers.logs.streams import LINE_BYTES_MAX, TOO_LONG, Stream
 from controller.readers.logs.tries import Columns
+from controller.runtime.local_time import LocalOrder
 from metrics.errors import BadDataError
 
 __all__ = ["LogOptions", "LogParser"]
@@ -52,6 +53,7 @@ _HAS_TIME = re.compile(r"\d:\d\d|\d{10}|\{")
 @dataclass(slots=True)
 class _Source:
     stream: Stream = field(default_factory=Stream)
+    order: LocalOrder = field(default_factory=LocalOrder)
     lines: int = 0
     table: LineReader | None = None
     header: str = ""
@@ -134,7 +136,7 @@ class LogParser:
         self._readers = [reader for reader in self._readers if not _is_last_resort(reader)]
         self._readers = sorted(self._readers, key=lambda reader: -reader.lines_read)[:READERS_MAX]
         source.lines += len(block.lines)
-        return block.requests(self.names)
+        return block.requests(self.names, source.order)
 
     def _may_guess(self, block: _Block, source: _Source) -> bool:
         """A known format is never guessed anew, or a client could have its own text read as the server.
@@ -305,6 +307,7 @@ class _Block:
         self.last_read = -1
         self._counts = counts
         self._columns: list[Columns] = []
+        self._repeats_s = np.zeros(len(lines))  # as in `Rows`
         self._pieces: list[tuple[Indices, MaskedLines]] = []  # of the lines that each reader was given
 
     def unread_at_end(self, before: int) -> int:
@@ -338,10 +341,12 @@ class _Block:
         counts.duplicates += rows.duplicates
         counts.unread += rows.too_many
         self.has_too_many |= bool(rows.too_many)
+        if rows.repeats_s is not None:
+            self._repeats_s[taken] = rows.repeats_s[~rows.is_unread]
         self._columns.append(rows.columns | {"line": line_indices[rows.columns["line"]]})
         self._pieces.append((line_indices, MaskedLines(lines, rows.pieces)))
 
-    def requests(self, names: Names) -> Requests:
+    def requests(self, names: Names, local_order: LocalOrder) -> Requests:
         """All rows, in the order of their lines."""
         if len(self._columns) == 1:
             columns = self._columns[0]
@@ -352,6 +357,15 @@ class _Block:
             }
             order = np.argsort(columns["line"], kind="stable")
             columns = {name: column[order] for name, column in columns.items()}
+
+        # A line is written when its request ends, so the ends are in order, unlike the starts.
+        if self._repeats_s.any():
+            repeats_s = self._repeats_s[columns["line"]].tolist()
+            columns["end_s"] = np.array(
+                list(map(local_order.unix_s, columns["end_s"].tolist(), repeats_s, strict=True))
+            )
+        elif columns["end_s"].size:
+            local_order.unix_s(float(columns["end_s"][-1]))
 
         cut, lines, routes = self._pieces[::-1], columns["line"], columns["route"]  # all that stays in memory
 

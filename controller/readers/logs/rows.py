@@ -87,6 +87,7 @@ class Rows(NamedTuple):
     ignored: int = 0
     duplicates: int = 0
     too_many: int = 0  # lines with a server beyond the limit
+    repeats_s: Floats | None = None  # for each line, as in `Times.repeats_s`
 
 
 class _Tries(NamedTuple):
@@ -154,7 +155,12 @@ class LineReader:
         }
         line = np.flatnonzero(fits)
         fields = fields if fits.all() else taken(fields, line)
-        stamps_s = self._times(fields["time" if "time" in fields else "start"])
+        stamps = fields["time" if "time" in fields else "start"]
+        stamps_s = self._times(stamps)
+        repeats_s = None
+        if (of_stamps_s := self._times.repeats_s(stamps, stamps_s)) is not None:
+            repeats_s = np.zeros(len(fits))
+            repeats_s[line] = of_stamps_s
         if self._is_in_days:
             stamps_s = np.round((stamps_s - UNIX_EPOCH_DAYS) * 86_400, 3)
         status = np.full(len(line), NOT_LOGGED, np.int16)
@@ -199,7 +205,7 @@ class LineReader:
             is_duplicate = self._numbering.both_sides.duplicates(requests, columns["server"], kinds)
         elif self._subrequests:
             is_duplicate = self._subrequests.duplicates(fields, columns, kinds == Kind.PLAIN.value)
-        counts = [
+        ignored, duplicates, too_many = [
             int(np.count_nonzero(mask & ~tries.is_retried))
             for mask in (kinds == Kind.IGNORED.value, is_duplicate, kinds == Kind.TOO_MANY.value)
         ]
@@ -207,7 +213,7 @@ class LineReader:
             columns = {name: column[is_kept] for name, column in columns.items()}
         columns = with_counted_retries(columns, columns.pop("retries"))
         own_status = columns.pop("own_status")
-        return Rows(~fits, with_own_answers(columns, own_status), pieces, *counts)
+        return Rows(~fits, with_own_answers(columns, own_status), pieces, ignored, duplicates, too_many, repeats_s)
 
     def _duration(self, fields: Fields, name: str, count: int) -> Floats:
         if name in fields and name in self._durations:

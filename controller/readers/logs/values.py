@@ -4,7 +4,7 @@ import math
 import re
 from collections.abc import Callable
 from contextlib import suppress
-from datetime import datetime, tzinfo
+from datetime import UTC, datetime, timedelta, timezone, tzinfo
 from functools import partial
 
 import numpy as np
@@ -26,6 +26,7 @@ from controller.readers.logs.spans import (
     combined,
 )
 from controller.readers.prometheus.request_labels import Answer, answer_of
+from controller.runtime.local_time import repeated_after_s
 from metrics.fleet.requests.table import run_starts
 
 NO_STATUS, BAD_STATUS = 0, -1
@@ -35,6 +36,8 @@ EARLIEST_S, LATEST_S = 9e8, 4.2e9  # from 1998 to 2103
 SAMPLE_STAMPS = 8  # in a row, which show whether most stamps repeat the one before
 THOUSANDS = re.compile(r"[1-9]\d{0,2}(?:,\d{3})+(?:\.\d+)?(?: ?[nuµμm]s)?")
 
+_CHANGE_STEP_S = 900  # clocks change at a multiple of it
+_OTHER_ZONE = timezone(timedelta(hours=1))
 _MONTHS = ("jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec")
 _COMMON_LOG_TIME = re.compile(r"(\d\d)/([A-Za-z]{3})/(\d{4}):([\d:.]+) ?(.*)")
 _ISO_TIME = re.compile(r"\d{4}-\d\d-\d\d[T ,;\t]\d\d:\d\d")
@@ -160,6 +163,20 @@ class Times:
             firsts = run_starts(*stamps.padded().view("<u8").T)
             return np.repeat(self._converted(stamps.take(firsts)), np.diff(firsts, append=len(stamps)))
         return self._converted(stamps)
+
+    def repeats_s(self, stamps: Spans, times_s: Floats) -> Floats | None:
+        """For each converted stamp, how much later it would be in the second pass of a repeated hour; None if all 0."""
+        steps = (np.fmax(times_s, 0.0) / _CHANGE_STEP_S).astype(np.int64)
+        repeats_s = None
+        for step in set(steps[run_starts(steps)].tolist()):
+            start_s = step * _CHANGE_STEP_S
+            if EARLIEST_S < start_s < LATEST_S and (repeat_s := repeated_after_s(start_s, self._zone)):
+                rows = np.flatnonzero(steps == step)
+                (text,) = stamps.take(rows[:1]).strings()
+                if time_in(text, UTC) > time_in(text, _OTHER_ZONE):  # it has no zone of its own
+                    repeats_s = np.zeros(len(steps)) if repeats_s is None else repeats_s
+                    repeats_s[rows] = repeat_s
+        return repeats_s
 
     def _converted(self, stamps: Spans) -> Floats:
         sample = stamps.raw(len(stamps) // 2)
