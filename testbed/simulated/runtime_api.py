@@ -20,9 +20,9 @@ STATE_HEADER = (
 STAT_HEADER = (
     "# pxname,svname,type,mode,algo,qcur,hrsp_2xx,hrsp_5xx,scur,stot,lbtot,econ,eresp,wredis,rtime,ttime,"
     "status,weight,check_status,addr,lastsess,downtime,slim,"
-    "cookie,bck,qmax,dreq,wretr,cli_abrt,bin,bout,hrsp_1xx,hrsp_3xx,hrsp_4xx,hrsp_other"
+    "cookie,bck,qmax,dreq,wretr,cli_abrt,bin,bout,hrsp_1xx,hrsp_3xx,hrsp_4xx,hrsp_other,srv_abrt"
 )
-_UNUSED_CELLS = ",0" * 11  # for the last line of that header
+_UNUSED_CELLS = ",0" * 12  # for the last line of that header
 _BYTES = 100  # of a request, and of an answer
 _BACKEND_ROWS = 2  # bits of the type in `show stat`
 _SERVER_ROWS = 4
@@ -185,7 +185,7 @@ def _server_row(service: Backends, server: ListedServer) -> str:
         f"{server.backend},{server.name},2,{service.mode},,0,{statuses},{started - ended},{started},"
         f"{started},{refused},{timed_out},{server.retried},{average_ms},{average_ms},{_status(server)},"
         f"{_weight(service, server)},{_check(server)},[{host}]:80,{idle_s},{int(down_s)},"
-        f"{limit},,0,0,0,0,0,{answered * _BYTES},{answered * _BYTES},0,0,0,0"
+        f"{limit},,0,0,0,0,0,{answered * _BYTES},{answered * _BYTES},0,0,0,0,0"
     )
 
 

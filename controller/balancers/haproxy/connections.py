@@ -3,7 +3,7 @@
 | counts as | connections |
 |---|---|
 | failed | those that the server refused or reset, or closed without an answer several times in a row |
-| unanswered | those in which the server has sent nothing for `ANSWER_S` |
+| unanswered | those in which the server has sent nothing for `ANSWER_S`, and for longer than `silences.py` excuses |
 | duration | the whole connection, in backends where most take less than `SHORT_MS` |
 
 So long connections, such as those of databases and WebSockets, count as answered. Clients that abort do so at every
@@ -12,13 +12,14 @@ server. If most connections of a backend get no answer, as with a log collector,
 A client that has sent nothing either may wait for a database to speak first, or just not need the connection yet. So
 this counts only if another server of the backend has hardly any such connections.
 
-HAProxy counts the bytes of a connection when it ends. So the open ones are listed, and each is examined only once.
+HAProxy counts the bytes of a connection when it ends. So the open ones are listed, and each is examined until it has
+its answer.
 """
 
 from __future__ import annotations
 
 import time
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Collection, Mapping, Sequence
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -27,6 +28,8 @@ import numpy as np
 from controller.balancers.absences import Absences
 from controller.balancers.backends import GovernedBackends
 from controller.balancers.haproxy import sessions
+from controller.balancers.haproxy.sessions import Session, SessionKey
+from controller.balancers.haproxy.silences import BackendSilences, ServerReading
 from metrics.errors import PlantError
 from metrics.observation import ANSWER_S, Count, Floats
 
@@ -42,11 +45,12 @@ AGE_MAX_S = 60.0  # older connections are not examined
 IDLE_READINGS = 5  # without a new connection, after which all open ones have been looked at
 
 
-class Unanswered(NamedTuple):
-    """The connections in which each server has sent nothing for `ANSWER_S`."""
+class Examined(NamedTuple):
+    """What the list of open connections shows, beyond the reading before."""
 
-    requests: Counter[str]  # the client has sent something
-    greetings: Counter[str]  # it has not
+    silent: Mapping[SessionKey, Session] = {}  # the server has sent nothing for `ANSWER_S`
+    not_greeted: Collection[SessionKey] = ()  # those of them that are new, and in which the client has sent nothing
+    ended: Mapping[SessionKey, bool] = {}  # earlier silences that are over, and whether the answer was seen
 
 
 class ConnectionCounts:
@@ -57,39 +61,49 @@ class ConnectionCounts:
         self._socket = socket
         self._backends = backends
         self._idle = IDLE_READINGS  # readings since the latest new connection
-        self._examined = frozenset[sessions.SessionKey]()  # open connections
+        self._examined: Mapping[SessionKey, int] = {}  # the age of each open connection that was examined
+        self._silences: dict[str, BackendSilences] = {}  # by backend
         self._waiting = Counter[str]()  # by server, the open connections that were found without an answer
         self._in_a_row = Counter[str]()  # by server, the latest connections that ended without an answer
         self._started = Counter[str]()  # by server, all connections
-        self._without_answer = Counter[str]()
+        self._closed_early = Counter[str]()  # those that it closed without an answer
         self._without_greeting = Counter[str]()
         self._absences = Absences()
 
-    def find_unanswered(self, among: Collection[str], open_count: float, ends_s: float) -> Unanswered:
-        """The connections to some servers that are unanswered since now; none if HAProxy does not say so.
+    def note_reload(self) -> None:
+        """Forget the open connections, which the old process keeps."""
+        self._examined = {}
+        for silences in self._silences.values():
+            silences.forget_connections()
+
+    def examine(self, among: Collection[str], open_count: float, ends_s: float) -> Examined:
+        """Look at the connections to some servers; nothing is found if HAProxy does not say so.
 
         `open_count` is the number of all open connections, and `ends_s` the monotonic time by which it must answer.
         """
-        unanswered = Unanswered(Counter(), Counter())
-        if open_count > sessions.OPEN_MAX or self._idle >= IDLE_READINGS:
-            return unanswered
+        seen_at = {key: at for silences in self._silences.values() for key, at in silences.followed().items()}
+        if open_count > sessions.OPEN_MAX or (self._idle >= IDLE_READINGS and not seen_at):
+            return Examined()
         try:
             listed = sessions.open_sessions(self._socket, self._backends, among, ends_s)
-            servers = {key: session.server for key, session in listed.items() if ANSWER_S <= session.age_s < AGE_MAX_S}
-            new = sessions.next_to_examine({key: listed[key] for key in servers if key not in self._examined})
-            transferred = sessions.transferred(self._socket, new, ends_s)
+            # HAProxy uses an id again, and the clients of a Unix socket have no address. A new session is younger.
+            examined = {key for key, age_s in self._examined.items() if key in listed and age_s <= listed[key].age_s}
+            due = {key: session for key, session in listed.items() if ANSWER_S <= session.age_s < AGE_MAX_S}
+            new = sessions.next_to_examine({key: session for key, session in due.items() if key not in examined})
+            again = sorted(seen_at.keys() & examined, key=seen_at.__getitem__)[: sessions.EXAMINED_MAX]
+            transferred = sessions.transferred(self._socket, [*new, *again], ends_s)
         except sessions.MissingFieldError as error:
             self.missing_field = str(error)
-            return unanswered
+            return Examined()
         except PlantError:
-            return unanswered
+            return Examined()
         if transferred:
             self.missing_field = ""
-        self._examined = frozenset(key for key in servers if key in self._examined or key in new)
-        for key, sizes in transferred.items():
-            if not sizes.by_server:
-                (unanswered.requests if sizes.by_client else unanswered.greetings)[servers[key]] += 1
-        return unanswered
+        self._examined = {key: listed[key].age_s for key in (*examined, *new)}
+        silent = {key: listed[key] for key, sizes in transferred.items() if not sizes.by_server}
+        not_greeted = {key for key in silent.keys() & new if not transferred[key].by_client}
+        answered = dict.fromkeys((transferred.keys() & again) - silent.keys(), True)
+        return Examined(silent, not_greeted, dict.fromkeys(seen_at.keys() - examined, False) | answered)
 
     def corrected(
         self,
@@ -97,7 +111,7 @@ class ConnectionCounts:
         servers: Sequence[str],
         before: Mapping[str, Floats],
         now: Mapping[str, Floats],
-        unanswered: Unanswered,
+        examined: Examined,
     ) -> Floats:
         """float64[len(Count), N], what these servers did between two readings of their counters.
 
@@ -106,45 +120,61 @@ class ConnectionCounts:
             servers: their names.
             before: HAProxy's columns at the first reading.
             now: the same at the second one.
-            unanswered: what `find_unanswered` has found since the first reading.
+            examined: what `examine` has found since the first reading.
         """
         for departed in self._absences.expired(self._started, set(servers), time.monotonic()):
-            for counter in (self._waiting, self._in_a_row, self._started, self._without_answer, self._without_greeting):
+            for counter in (self._waiting, self._in_a_row, self._started, self._closed_early, self._without_greeting):
                 del counter[departed]
         risen = {column: np.maximum(now[column] - before[column], 0.0) for column in now}
         started = risen["stot"]
         self._idle = 0 if started.any() else self._idle + 1
+        self._started.update(dict(zip(servers, started.astype(int).tolist(), strict=True)))
+        self._without_greeting.update(examined.silent[key].server for key in examined.not_greeted)
         ended = np.maximum(started - now["scur"] + before["scur"], 0.0)
         ended_without = np.where((risen["bin"] > 0.0) & (risen["bout"] == 0.0), ended, 0.0)
-        silent, not_greeted = (
-            np.array([server_counts[server] for server in servers], np.float64) for server_counts in unanswered
-        )
-        closed = np.zeros(len(servers))
+        aborted = risen["cli_abrt"] + risen["srv_abrt"]
+        closed, silent = np.zeros((2, len(servers)))
+        by_backend = defaultdict[str, dict[str, int]](dict)
         for number, server in enumerate(servers):
-            if risen["bout"][number] > 0.0:
-                self._in_a_row[server] = 0
-            closed[number] = self._closed(server, int(ended_without[number]))
-            self._waiting[server] = min(self._waiting[server] + int(silent[number]), int(now["scur"][number]))
-        # A restart also resets connections that had begun long before.
-        closed = np.maximum(closed, np.minimum(risen["eresp"], started))
-        self._started.update(dict(zip(servers, started.astype(int).tolist(), strict=True)))
-        self._without_answer.update(dict(zip(servers, (closed + silent).astype(int).tolist(), strict=True)))
-        self._without_greeting.update(unanswered.greetings)
-        backend_of = np.array([server.rpartition("/")[0] for server in servers])
-        for backend in np.unique(backend_of):
-            in_backend = backend_of == backend
-            names = [servers[number] for number in np.flatnonzero(in_backend).tolist()]
-            if any(map(self._greets, names)):
-                silent[in_backend] += not_greeted[in_backend]
-            all_started = sum(self._started[name] for name in names)
-            if sum(self._without_answer[name] for name in names) > NORMAL_SHARE * all_started:
-                closed[in_backend] = silent[in_backend] = 0.0
-            if np.median(now["rtime"][in_backend]) > SHORT_MS:
-                counts[np.ix_([Count.ANSWERED, Count.TOOK_MS], in_backend)] = 0.0
+            by_backend[server.rpartition("/")[0]][server] = number
+        self._silences = {backend: self._silences.get(backend) or BackendSilences() for backend in by_backend}
+        for backend, numbers in by_backend.items():
+            columns = list(numbers.values())
+            silences = self._silences[backend]
+            is_timed = bool(np.median(now["rtime"][columns]) <= SHORT_MS)
+            readings = {
+                server: ServerReading(int(started[number]), int(aborted[number]), bool(risen["bout"][number]))
+                for server, number in numbers.items()
+            }
+            waiting = self._awaiting_answer(examined, numbers)
+            unanswered = silences.update(readings, waiting, examined.ended, time.monotonic(), is_timed=is_timed)
+            for server, number in numbers.items():
+                if readings[server].has_answered:
+                    self._in_a_row[server] = 0
+                self._waiting[server] += unanswered.aborted[server]
+                count = self._closed(server, int(ended_without[number]))
+                # A restart also resets connections that had begun long before.
+                closed[number] = max(count, min(risen["eresp"][number], started[number]))
+                self._closed_early[server] += int(closed[number])
+                self._waiting[server] = min(self._waiting[server] + unanswered.open[server], int(now["scur"][number]))
+                silent[number] = unanswered.open[server] + unanswered.aborted[server]
+            without_answer = silences.without_answer + sum(self._closed_early[server] for server in numbers)
+            if without_answer > NORMAL_SHARE * sum(self._started[server] for server in numbers):
+                closed[columns] = 0.0
+                silent[columns] = 0.0
+            if not is_timed:
+                counts[np.ix_([Count.ANSWERED, Count.TOOK_MS], columns)] = 0.0
         counts[Count.ERRORS] = closed + risen["econ"] + np.maximum(risen["wredis"], risen["wretr"] / 2.0)
         counts[Count.ENDED] = np.maximum(started - silent, counts[Count.ERRORS])
         counts[Count.GIVEN_UP], counts[Count.WAITING] = silent, 0.0
         return counts
+
+    def _awaiting_answer(self, examined: Examined, servers: Collection[str]) -> dict[SessionKey, Session]:
+        """The silent connections to the servers of a backend, without those that their clients do not use yet."""
+        unused = () if any(map(self._greets, servers)) else examined.not_greeted
+        return {
+            key: session for key, session in examined.silent.items() if session.server in servers and key not in unused
+        }
 
     def _greets(self, server: str) -> bool:
         """Whether the server always sends something, also while its client sends nothing."""

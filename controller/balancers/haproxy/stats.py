@@ -44,8 +44,8 @@ from metrics.observation import ANSWER_S, Activity, BalancerNote, Count, Floats,
 
 # `req_tot` also counts answers, but HAProxy before 2.2 lacks it.
 _ANSWERS = ("hrsp_1xx", "hrsp_2xx", "hrsp_3xx", "hrsp_4xx", "hrsp_5xx", "hrsp_other")
-# Counters that only rise: failed connections and answers, redispatches, retries, sessions, client aborts, and bytes.
-_RISING_COLUMNS = (*_ANSWERS, "econ", "eresp", "wredis", "wretr", "stot", "cli_abrt", "bin", "bout")
+# Counters that only rise: failed connections and answers, redispatches, retries, sessions, aborts, and bytes.
+_RISING_COLUMNS = (*_ANSWERS, "econ", "eresp", "wredis", "wretr", "stot", "cli_abrt", "srv_abrt", "bin", "bout")
 _COLUMNS = (*_RISING_COLUMNS, "scur", "rtime")  # with the open sessions, and the average response time
 _BACKEND_COLUMNS = (*_ANSWERS, "cli_abrt", "dreq", "qcur")  # with the denied requests, and the queued ones
 _IN_TCP_MODE = {"hrsp_other": "lbtot", "rtime": "ttime"}  # whole connections take the place of answers
@@ -287,8 +287,8 @@ class _Balancer:
             names = [servers[number] for number in tcp_indices]
             old = _by_column(before[:, tcp_indices])
             new = _by_column(now[:, tcp_indices])
-            unanswered = self._connections.find_unanswered(names, open_count, ends_s)
-            counts[:, tcp_indices] = self._connections.corrected(counts[:, tcp_indices], names, old, new, unanswered)
+            examined = self._connections.examine(names, open_count, ends_s)
+            counts[:, tcp_indices] = self._connections.corrected(counts[:, tcp_indices], names, old, new, examined)
         _add_backend_activity(counts, servers, previous, reading)
 
         in_http_mode = np.flatnonzero(~in_tcp_mode & np.isfinite(counts[0])).tolist()
@@ -303,6 +303,7 @@ class _Balancer:
 
     def _follow_reload(self, last: Reading, first: Reading) -> Reading:
         """Pass from the `last` reading of a process to the `first` of the next. Return the reading to count from."""
+        self._connections.note_reload()
         start = _starting_reading(first, last)
         loaded = _total_answers(columns_of(start.values, start.servers, last.servers))
         self._averages.note_reload(last.servers, _total_answers(last.values), last.values[_AVERAGE_ROW], loaded)

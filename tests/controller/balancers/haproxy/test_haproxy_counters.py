@@ -14,7 +14,7 @@ import numpy as np
 import pytest
 
 from controller.balancers.backends import ALL, GovernedBackends
-from controller.balancers.haproxy import HAProxyKind, connections, long_waits, sessions
+from controller.balancers.haproxy import HAProxyKind, connections, long_waits, sessions, silences
 from controller.balancers.haproxy.durations import SAMPLES, total_duration_ms
 from controller.balancers.haproxy.runtime_api import StatsSocket
 from controller.balancers.haproxy.stats import EVERY_SERVER, HAProxyCounters, parse
@@ -281,13 +281,14 @@ _UPGRADE += b"Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub2
 
 @contextlib.contextmanager
 def with_connections(tmp_path, mode, *behaviours):
-    """The counters of servers that answer, greet, close or hang, and a function that connects a client to the next."""
+    """The counters of servers that answer, greet, wait, close or hang, and a function that connects to the next."""
 
     class Handler(socketserver.BaseRequestHandler):
         def handle(self):
-            if self.server.behaviour != "greets":
+            request = b"" if self.server.behaviour == "greets" else self.request.recv(4096)
+            if self.server.behaviour == "waits" and not request.endswith(b"\n\n"):
                 self.request.recv(4096)
-            if self.server.behaviour in ("answers", "greets"):
+            if self.server.behaviour in ("answers", "greets", "waits"):
                 self.request.sendall(_ANSWER)
             if self.server.behaviour != "closes":
                 self.request.recv(4096)
@@ -340,6 +341,29 @@ def test_connections_without_an_answer_count_in_tcp_mode(tmp_path, monkeypatch, 
             readings.append(counters.read(names, 102.0, ends_s()).counts)
     for bad in (Count.ERRORS, Count.GIVEN_UP):
         assert np.sum(readings, axis=0)[bad].tolist() == [0, 0, 8 if bad is row else 0]
+
+
+@pytest.mark.usefixtures("each_version")
+def test_a_late_answer_excuses_later_silences_in_tcp_mode(tmp_path, monkeypatch):
+    """The first silence is new for the backend, and counts. It gets its answer, so the next one is only slow."""
+    monkeypatch.setattr(connections, "ANSWER_S", 0.0)
+    monkeypatch.setattr(silences, "START_S", 0.0)
+    monkeypatch.setattr(silences, "PATIENCE_TIMES", 100.0)  # a busy machine may take long between two readings
+    with with_connections(tmp_path, "tcp", "waits") as (counters, connect):
+
+        def unanswered():
+            return sum(counters.read(("d0",), 101.0, ends_s()).counts[Count.GIVEN_UP, 0] for _ in range(3))
+
+        counters.read(("d0",), 100.0, ends_s())
+        for _ in range(5):
+            assert connect(b"query\n\n").recv(4096)
+        assert unanswered() == 0
+        client = connect(b"query\n")
+        assert until(unanswered) == 1
+        client.sendall(b"\n")
+        assert client.recv(4096)
+        connect(b"query\n")
+        assert unanswered() + unanswered() == 0
 
 
 @pytest.mark.usefixtures("each_version")
