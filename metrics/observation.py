@@ -527,6 +527,8 @@ class Servers:
         reduced: nodes whose weight this controller has lowered, as an isolation in part.
         reweighted: nodes that it had reduced, until an operator changed one of the weights.
         has_backup: nodes that serve alone, and whose requests a healthy backup would get if they were drained.
+        backups: nodes that get requests only in place of others.
+        backed_up: drained nodes whose service falls back to a backup if none of their peers can take requests.
         attributes: what else is known of each node, such as its zone, by the names in `common_causes.Attribute`.
         obstacles: what keeps the controller from acting at present.
         addresses: "host:port" of each node, if its balancers agree on one.
@@ -592,6 +594,8 @@ class Servers:
     choices: Mapping[NodeId, Choice] = field(default_factory=dict)
     moving_others: frozenset[NodeId] = frozenset()
     losing_sessions: frozenset[NodeId] = frozenset()
+    backups: frozenset[NodeId] = frozenset()
+    backed_up: frozenset[NodeId] = frozenset()
 
     @classmethod
     def all_serving(cls, count: int) -> Servers:

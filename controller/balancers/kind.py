@@ -76,6 +76,9 @@ class Member:
     drain_ends_sessions: bool = False  # it `keeps_clients`, and a drain binds them to other servers for good
     drain_problem: str = ""  # why IACE must not drain it, although it may be bad; "" if it may
     has_backup: bool = False  # it serves alone, and a healthy backup would get its requests
+    is_backup: bool = False  # it gets requests only in place of other servers; `waiting` says whether it does now
+    # It is drained, and a backup that is not known to be down gets the requests if none of its peers can take them.
+    is_backed_up: bool = False
     has_weight: bool = False  # whether IACE can give it fewer requests, see `Actuator.weights`
     # Whether it is isolated and can return with a lower weight, see `Reductions.restore_on_probation`.
     returns_by_weight: bool = False

@@ -57,7 +57,7 @@ PAST_VALUES_MAX = 250_000  # in all answers to a query about the past; of a larg
 _RARE_FIELDS = attrgetter(
     *("waiting", "rollback", "is_disposable", "is_replaceable", "is_deleted", "is_given_up", "goes_by_times"),
     *("has_backup", "drain_problem", "open_requests", "request_limit", "session_command", "keeps_clients"),
-    *("drain_moves_clients", "returns_by_weight", "partly"),
+    *("drain_moves_clients", "returns_by_weight", "partly", "is_backup"),
 )
 
 
@@ -500,6 +500,8 @@ class FleetPlant(Plant):
                 member.name: member.session_command for member in marked_in_use if member.session_command
             },
             "with_sessions": frozenset(member.name for member in not_admitted if member.keeps_sessions),
+            "backups": frozenset(member.name for member in marked_in_use if member.is_backup),
+            "backed_up": frozenset(member.name for member in not_admitted if member.is_backed_up),
             "in_maintenance": frozenset(member.name for member in not_admitted if member.is_in_maintenance),
             "failing_check": frozenset(member.name for member in failing),
             "stopped": frozenset(member.name for member in failing if not member.still_runs),

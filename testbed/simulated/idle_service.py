@@ -78,8 +78,16 @@ class WeightedServers(QueueingServers):
 
     def nodes(self, *_):
         waits = self._backup is not None and self.named[self._backup] not in self._serving()
+        nodes = [replace(node, is_backup=node.name == self._backup) for node in super().nodes()]
+        is_backed_up = any(node.is_backup and node.serving for node in nodes)
         return [
-            replace(node, waiting=waits and node.name == self._backup, has_backup=waits) for node in super().nodes()
+            replace(
+                node,
+                waiting=waits and node.is_backup,
+                has_backup=waits and len(nodes) == 2,
+                is_backed_up=is_backed_up and not node.is_backup,
+            )
+            for node in nodes
         ]
 
     def read(self, servers, at_s, ends_s):

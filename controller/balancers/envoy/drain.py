@@ -149,10 +149,15 @@ class Envoy(Driver):
         }
         panics = {group: self._panic_problem(server) for group, server in groups.items()}
         first = dict(sorted({(server.key[0], server.hosts[0].priority) for server in servers.values()}, reverse=True))
-        return [
-            self._member(name, server, first[server.key[0]], panics.get((server.key[0], server.hosts[0].priority), ""))
-            for name, server in servers.items()
-        ]
+        available = defaultdict[str, list[int]](list)
+        for cluster, priority in groups:
+            available[cluster].append(priority)
+        members = []
+        for name, server in servers.items():
+            cluster = server.key[0]
+            panic_problem = panics.get((cluster, server.hosts[0].priority), "")
+            members.append(self._member(name, server, first[cluster], available[cluster], panic_problem))
+        return members
 
     def obstacles(self) -> Sequence[Obstacle]:
         """Why the files of isolated servers cannot be changed."""
@@ -289,15 +294,18 @@ class Envoy(Driver):
         for admin in self._admins:
             admin.close()
 
-    def _member(self, name: str, server: _Server, first_priority: int, panic_problem: str) -> Member:
+    def _member(
+        self, name: str, server: _Server, first_priority: int, available: Collection[int], panic_problem: str
+    ) -> Member:
+        """`available` are the priorities of its cluster that have a server which can take requests."""
         host, entry, (cluster, address) = server.hosts[0], server.entry, server.key
         is_out = entry.is_out or any(host.flags & _BY_FILE for host in server.hosts)
-        is_backup = host.priority > first_priority and not entry.is_isolated
+        is_waiting = host.priority > min(available, default=first_priority) and not entry.is_isolated
         is_held = server.state.is_held_by_others(is_ours=name in self._ours)
         # A hash is rebuilt for other weights, which moves the requests of healthy servers.
         has_weight = not server.problem and server.cluster.follows_weights and not server.cluster.is_hashed
         is_unloaded = is_held and not any(host.flags & _BY_FILE for host in server.hosts)
-        notes = {_BACKUP: is_backup, _UNLOADED: is_unloaded, _HELD: server.state.is_held}
+        notes = {_BACKUP: is_waiting, _UNLOADED: is_unloaded, _HELD: server.state.is_held}
         notes[_UNKNOWN_MARK] = is_held and server.has_unknown_mark
         notes[_EJECTED] = "failed_outlier_check" in host.flags and not is_out
         choice = tightest(*(choices[cluster] for choices in self._choices if cluster in choices))
@@ -309,7 +317,9 @@ class Envoy(Driver):
             serving=any(host.is_available for host in server.hosts),
             held=is_held,
             drained=server.is_out,
-            waiting=is_backup,
+            waiting=is_waiting,
+            is_backup=host.priority > first_priority,
+            is_backed_up=is_out and host.priority < max(available, default=first_priority),
             note=next((note for note, applies in notes.items() if applies), None),
             service=self._governed.service(cluster),
             passes_check="failed_active_hc" not in host.flags if server.cluster.has_health_check else None,

@@ -416,6 +416,8 @@ def _merged(members: Sequence[Member]) -> Member:
         drained=all(member.drained for member in members),
         unchanged_s=min(member.unchanged_s for member in members),
         has_backup=all(member.has_backup for member in members),
+        is_backup=all(member.is_backup for member in members),
+        is_backed_up=all(member.is_backed_up for member in members),
         has_weight=all(member.has_weight for member in members),
         returns_by_weight=any(member.returns_by_weight for member in members),
         waiting=all(member.waiting for member in members),

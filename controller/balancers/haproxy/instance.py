@@ -146,6 +146,8 @@ class Balancer:
     def members(self, isolated_nodes: frozenset[str]) -> dict[str, Member]:
         """Its servers, as of the latest read."""
         backups, with_backup = self._waiting_backups()
+        all_backups = set(filter(self._is_backup, self.servers)) if self._backups else set()
+        backed_up = {self.servers[name].backend for name in all_backups if self.servers[name].serving}
         waiting = (backups | answers.unused_entries(self.servers) | self.down_by_design.keys()) - isolated_nodes
         drain_problems = dict.fromkeys(map(self._backends.path, self._needed_by_rules()), BY_COUNT)
         drain_problems |= dict.fromkeys(self.routing.by_rules, BY_RULES)
@@ -168,6 +170,8 @@ class Balancer:
                 drain_moves_clients=server.backend in self.routing.remapping,
                 drain_problem=drain_problems.get(self._backends.path(name), "") if drain_problems else "",
                 has_backup=serves and server.backend in with_backup,
+                is_backup=name in all_backups,
+                is_backed_up=server.backend in backed_up and server.drained and name not in all_backups,
                 has_weight=has_weight and not server.agent,  # an agent may set the weight
                 request_limit=self._request_limits.get(name, 0),
                 goes_by_load=server.backend in self.routing.by_load,

@@ -57,6 +57,8 @@ def members_of(
             service=governed.service(upstream.name),
             drain_problem="" if server.is_down else problem,
             has_backup=primaries == [server] and len(up) > 1,
+            is_backup=server.is_backup,
+            is_backed_up=server.is_down and not server.is_backup and len(up) > len(primaries),
             has_weight=has_weights and not server.is_backup,
             returns_by_weight=has_weights and server.state.is_isolated and not (server.is_backup or goes_by_times),
             other_addresses=server_addresses,

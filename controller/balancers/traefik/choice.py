@@ -1,7 +1,7 @@
 """Finds what chooses the server of a Traefik service: its strategy, its cookie, and the retries of its routers."""
 
 from collections.abc import Iterator, Mapping
-from typing import Any
+from typing import Any, NamedTuple
 
 from controller.balancers.request_parts import NOT_HERE
 from controller.runtime.documents import expecting, load_json
@@ -20,6 +20,13 @@ _STRATEGIES = {
 Config = Mapping[str, Any]
 
 
+class Routes(NamedTuple):
+    """What the routers, middlewares and other services mean for a service."""
+
+    choice: Choice = ANY_SERVER  # by their retries
+    has_fallback: bool = False
+
+
 def balancer_choice(balancer: Config) -> Choice:
     """The choice by the `loadBalancer` of a service."""
     strategy = balancer.get("strategy") or ""
@@ -28,14 +35,26 @@ def balancer_choice(balancer: Config) -> Choice:
     return tightest(by_cookie, by_strategy)
 
 
-def read_retry_choice(transport: Transport, service: str, deadline_s: float) -> Choice:
-    """The choice by the retries in front of a service of the file provider; unknown if they cannot be read."""
+def read_routes(transport: Transport, service: str, deadline_s: float) -> Routes:
+    """What is in front of a service of the file provider; the choice is unknown if that cannot be read."""
     try:
         answer = transport.request("GET", "/api/rawdata", deadline_s=deadline_s, repeatable=True)
         with expecting("Traefik's routers and middlewares", "let IACE read /api/rawdata"):
-            return tightest(*map(retry_choice, retries_of(load_json(answer.body), service)))
+            config = load_json(answer.body)
+            return Routes(tightest(*map(retry_choice, retries_of(config, service))), has_fallback(config, service))
     except PlantError as error:
-        return Choice(Chooser.UNKNOWN, str(error))
+        return Routes(Choice(Chooser.UNKNOWN, str(error)))
+
+
+def has_fallback(config: Config, service: str) -> bool:
+    """Whether a `failover` sends the requests of a service of the file provider to another one that is not down."""
+    for name, entry in config["services"].items():
+        failover = entry.get("failover") or {}
+        if failover.get("fallback") and _full_name(failover.get("service", ""), name) == f"{service}@file":
+            states = config["services"].get(_full_name(failover["fallback"], name), {}).get("serverStatus")
+            if not states or "UP" in states.values():
+                return True
+    return False
 
 
 def retry_choice(retry: Config) -> Choice:

@@ -46,7 +46,7 @@ from controller.runtime.http_client import Transport
 from metrics.errors import PlantError, PlantUnavailableError
 from metrics.observation import BalancerNote, Obstacle, Prevented
 from metrics.probe_hint import NO_HINT, ProbeHint
-from metrics.server_choice import ANY_SERVER, Choice, Chooser, tightest
+from metrics.server_choice import Choice, Chooser, tightest
 
 DOWN_S = 900.0  # time limit of a server that fails its health check, as long as an isolation by default
 WEIGHT_MAX = 10_000  # up to which weights are multiplied
@@ -71,6 +71,7 @@ class _Service:
     strategy: str  # by which it chooses a server; Traefik 2, which would reject a file with weights, reports none
     is_sticky: bool
     choice: Choice
+    has_fallback: bool
 
     @property
     def has_weights(self) -> bool:
@@ -103,8 +104,8 @@ class Traefik(Driver):
         # Whether `complete` is called regularly, so that servers can wait outside the list for their health check.
         self._is_daemon = False
         self._batch: _Batch | None = None
-        self._by_retries = ANY_SERVER
-        self._retries_until = 0.0  # monotonic time
+        self._routes = choice.Routes()
+        self._routes_until = 0.0  # monotonic time
 
     def nodes(self, isolated_nodes: frozenset[str], deadline_s: float) -> Sequence[Member]:
         """The servers in the order of the file."""
@@ -253,6 +254,7 @@ class Traefik(Driver):
             weights = {address_of(server["url"]): server.get("weight", 1) for server in balancer.get("servers") or ()}
             lacks_status = balancer.get("healthCheck") and document.get("usedBy") and not status
             self._without_status = list(weights) if lacks_status else []
+            routes = self._read_routes(ends_s)
             return _Service(
                 self._read(weights.keys()),
                 weights,
@@ -260,7 +262,8 @@ class Traefik(Driver):
                 balancer.get("healthCheck") or {},
                 balancer.get("strategy") or "",
                 balancer.get("sticky") is not None,
-                tightest(choice.balancer_choice(balancer), self._retry_choice(ends_s)),
+                tightest(choice.balancer_choice(balancer), routes.choice),
+                routes.has_fallback,
             )
         except (LookupError, TypeError, ValueError, AttributeError) as error:
             raise PlantUnavailableError(
@@ -269,13 +272,13 @@ class Traefik(Driver):
                 "fleet.actuator.service"
             ) from error
 
-    def _retry_choice(self, ends_s: float) -> Choice:
+    def _read_routes(self, ends_s: float) -> choice.Routes:
         now_s = time.monotonic()
-        if now_s >= self._retries_until:
-            self._by_retries = choice.read_retry_choice(self._transport, self._service, max(0.0, ends_s - now_s))
-            is_unknown = self._by_retries.chooser is Chooser.UNKNOWN
-            self._retries_until = now_s + (choice.RETRY_S if is_unknown else choice.VALID_S)
-        return self._by_retries
+        if now_s >= self._routes_until:
+            self._routes = choice.read_routes(self._transport, self._service, max(0.0, ends_s - now_s))
+            is_unknown = self._routes.choice.chooser is Chooser.UNKNOWN
+            self._routes_until = now_s + (choice.RETRY_S if is_unknown else choice.VALID_S)
+        return self._routes
 
     def _wait_until_loaded(self, node: str, request: str, ends_s: float) -> _Service:
         """Wait until Traefik has loaded what the file says about a server."""
@@ -369,6 +372,7 @@ def _member(name: str, server: Server, service: _Service, *, ours: bool) -> Memb
         serving=weight > 0 and name not in service.down,
         held=server.state.is_held_by_others(is_ours=ours),
         drained=server.state.is_isolated and weight == 0,
+        is_backed_up=service.has_fallback and server.state.is_isolated,
         has_weight=service.has_weights,
         returns_by_weight=service.has_weights and server.state.is_isolated,
         goes_by_times=service.strategy == "leasttime",

@@ -42,6 +42,7 @@ Row = Mapping[str, Any]
 # These keep a server out for longer than its back-off.
 _DELAYING_RETURN = frozenset(
     {Guard.RETURN_FAILED, Guard.PROBATION_UNSAFE, Guard.HOST_TRIAL, Guard.RETURN_DEPLOYMENT, Guard.STILL_DOWN}
+    | {Guard.BACKUP_SERVES}
 )
 
 

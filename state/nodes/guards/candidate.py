@@ -244,6 +244,7 @@ class ReturnCandidate:
         is_down: whether IACE's own probe shows that it does not serve.
         awaits_probe: whether its first probe may be under way.
         may_be_deployed: whether an announced deployment may be working on it.
+        displaces_backup: whether it would take all requests from a backup that serves users better than it did.
     """
 
     server: NodeId
@@ -265,3 +266,4 @@ class ReturnCandidate:
     is_down: bool = False
     awaits_probe: bool = False
     may_be_deployed: bool = False
+    displaces_backup: bool = False

@@ -431,6 +431,11 @@ def _is_down(candidate: ReturnCandidate) -> Objection:
     return candidate.is_down
 
 
+def _displaces_backup(candidate: ReturnCandidate) -> Objection:
+    """A [backup](isolation.md#zones-and-backups) serves in place of its peers, and would lose all requests to it."""
+    return candidate.displaces_backup
+
+
 def _awaits_probe(candidate: ReturnCandidate) -> Objection:
     """IACE has just started, and has yet to probe the drained server."""
     return candidate.awaits_probe
@@ -688,6 +693,7 @@ class Guard(StrEnum):
     )
     RETURN_FAILED = Row("return_failed", readmission=_has_failed_to_return)
     PROBATION_UNSAFE = Row("probation_unsafe", readmission=_could_not_end_probation)
+    BACKUP_SERVES = Row("backup_serves", readmission=_displaces_backup)
     HOST_TRIAL = Row("host_trial", readmission=_awaits_host_trial)
     RETURN_RATE = Row("return_rate", readmission=_exceeds_return_rate)
     WORSE = Row("worse_since_return", readmission=_is_worse_since_return)

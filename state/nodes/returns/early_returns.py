@@ -28,9 +28,11 @@ class EarlyReturn(NamedTuple):
 
 
 def is_possible(draft: Draft, part: ServicePart, evidence: Evidence, early: EarlyReturn) -> bool:
-    """Whether the server could take requests. In an outage there is nothing to lose by trying."""
+    """Whether the server could take requests, and users would gain. In an outage there is nothing to lose."""
     node = early.server
     if node in part.view.servers.disposable:  # another server replaces it
+        return False
+    if return_obstacles.displaces_backup(draft, part, node):
         return False
     if early.cause is ReturnCause.OUTAGE:
         return True

@@ -294,6 +294,8 @@ class Readmission:
             if is_delayed and not repair_returns.is_repaired(draft, node):
                 return replace(candidate, untried_host=host)
         part = ServicePart(view, int(view.topology.service_of[view.topology.index[node]]))
+        if return_obstacles.displaces_backup(draft, part, node) and not repair_returns.is_repaired(draft, node):
+            return replace(candidate, displaces_backup=True)
         tokens = isolation.budget_state(self.policy, state, part, assessed=0, at_s=draft.now_s).tokens
         # Each server that is on probation already may fail it, and then needs a token for its next drain.
         on_probation = sum(is_unproven(state, name) and part.has(name) for name in state.nodes)

@@ -260,6 +260,26 @@ def test_traefiks_retries(tmp_path, statuses, service, chooser):
 
 
 @pytest.mark.process
+@pytest.mark.parametrize(("service", "has_fallback"), [("shop", True), ("spare", False)])
+def test_traefiks_fallback(tmp_path, service, has_fallback):
+    """A real Traefik shows which service a `failover` backs up."""
+    server = TraefikServer(tmp_path)
+    servers = {"servers": [{"url": f"http://127.0.0.1:{free_port()}"}]}
+    http = {
+        "routers": {"front": {"rule": "PathPrefix(`/`)", "service": "both"}},
+        "services": {
+            "shop": {"loadBalancer": {**servers, "healthCheck": {"path": "/health"}}},
+            "spare": {"loadBalancer": deepcopy(servers)},
+            "both": {"failover": {"service": "shop", "fallback": "spare"}},
+        },
+    }
+    server.file.write_text(yaml.safe_dump({"http": http}))
+    with server:
+        until(lambda: "both@file" in urlopen(f"{server.url}/api/rawdata").read().decode())
+        assert traefik.has_fallback(json.load(urlopen(f"{server.url}/api/rawdata")), service) == has_fallback
+
+
+@pytest.mark.process
 def test_doctor_says_what_it_found_in_each_service(tmp_path, monkeypatch, capsys):
     """It needs no Prometheus, and a service in which IACE holds back is advice, not a problem."""
     monkeypatch.chdir(tmp_path)

@@ -17,6 +17,7 @@ from testbed.simulated.queueing_servers import Fault
 
 pytestmark = pytest.mark.proof
 
+DOWN = Fault(is_down=True)
 ZONE = {"web1": BROKEN, "web4": BROKEN}  # of six servers in the zones a, b and c
 
 
@@ -428,6 +429,26 @@ def test_a_backup_takes_over_after_approval(is_shared):
     assert stage.command(Approve("web1")).accepted
     stage.suffer(45, **faults)
     assert (stage.servers.drained(), stage.state.requests) == (set() if is_shared else {"web1"}, {})
+
+
+@pytest.mark.parametrize("fault", [BROKEN, Fault(errors=1.0)])
+def test_a_drained_server_does_not_displace_a_healthy_backup(fault):
+    """Neither the loss of its peers nor the end of its back-off returns it. It is tried again once a peer is back."""
+    stage = WeightedStage(4, backup="web4")
+    stage.suffer(25, web3=fault)
+    assert stage.servers.drained() == {"web3"}
+    assert stage.suffer(100, web1=DOWN, web2=DOWN, web3=fault) < 0.02
+    assert Guard.BACKUP_SERVES in {refusal.guard for refusal in stage.refusals}
+    stage.suffer(30)
+    assert stage.servers.drained() == set()
+
+
+def test_a_drained_server_returns_if_the_backup_is_worse():
+    """Some good answers are better than none."""
+    stage = WeightedStage(4, backup="web4")
+    stage.suffer(25, web3=FAILING)
+    assert stage.servers.drained() == {"web3"}
+    assert stage.suffer(80, web1=DOWN, web2=DOWN, web3=FAILING, web4=Fault(errors=1.0)) < 0.8
 
 
 def test_no_backup_takes_over_where_isolations_are_switched_off():

@@ -128,6 +128,23 @@ def ask(url):
 
 
 @pytest.mark.proof
+def test_a_lower_priority_is_a_backup_that_serves_once_the_others_are_gone(tmp_path):
+    """The return of a drained server could take the requests from it."""
+    with EnvoyStage(tmp_path, 3) as stage:
+        (drained, peer, backup), actuator = stage.nodes, stage.actuator()
+        document = endpoints(stage.nodes, zones=True)
+        document["resources"][0]["endpoints"][2]["priority"] = 1
+        stage.envoy.save(document)
+        until(lambda: members(actuator)[backup].waiting and members(actuator)[backup].serving)
+        actuator.isolate(drained, MARK, DEADLINE_S)
+        stage.set_healthy(peer, healthy=False)
+        listed = members(actuator, drained)
+        assert (listed[drained].is_backed_up, listed[backup].is_backup, listed[backup].waiting) == (True, True, False)
+        stage.set_healthy(backup, healthy=False)
+        assert not members(actuator, drained)[drained].is_backed_up
+
+
+@pytest.mark.proof
 def test_isolation_never_causes_panic_mode(tmp_path):
     """An isolation that would leave less than half of the servers is refused, and ends if others fail later."""
     with EnvoyStage(tmp_path, 5, common_lb_config=AT_ONCE) as stage:

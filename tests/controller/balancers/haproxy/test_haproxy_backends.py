@@ -127,6 +127,20 @@ def test_backup_serves_if_its_backend_has_no_other_server(balancer):
 
 
 @pytest.mark.proof
+def test_a_drained_server_is_backed_up_while_its_backend_has_a_usable_backup(balancer):
+    """Its return could take the requests from that backup."""
+    actuator = HAProxy([balancer.socket], ALL)
+    isolated = frozenset({"shop/s1", "api/s1"})
+    for name in isolated:
+        actuator.isolate(name, MARK, DEADLINE_S)
+    members = actuator.nodes(isolated, DEADLINE_S)
+    assert [member.name for member in members if member.is_backed_up] == ["shop/s1"]
+    assert [member.name for member in members if member.is_backup] == ["shop/spare"]
+    balancer.ask("set server shop/spare state maint")
+    assert not any(member.is_backed_up for member in actuator.nodes(isolated, DEADLINE_S))
+
+
+@pytest.mark.proof
 def test_reload_adds_and_removes_backends(balancer, web):
     """A new backend is governed from the next tick, and a removed one does not affect the others."""
     actuator = HAProxy([balancer.socket], ALL, 0.1)

@@ -146,6 +146,13 @@ def test_the_last_server_stays_unless_it_has_a_backup(members):
     assert (backup.waiting, backup.serving, backup.drain_problem) == (False, True, LAST_SERVER)
 
 
+@pytest.mark.parametrize(("backup", "is_backed_up"), [("backup", True), ("backup down", False), ("", False)])
+def test_a_drained_server_is_backed_up_by_a_backup_that_is_not_down(members, backup, is_backed_up):
+    """Its return could take the requests from that backup."""
+    listed = members(f"server 10.0.0.1 down; server 10.0.0.2; server 10.0.0.3 {backup};")
+    assert listed["10.0.0.1"].is_backed_up == is_backed_up
+
+
 def test_a_line_that_two_upstreams_include_is_only_watched():
     """A drain there would take the server out of both."""
     main = "http { upstream shop { include /list; } upstream api { include /list; } }"
