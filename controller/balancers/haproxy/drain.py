@@ -6,7 +6,7 @@ so a weight that is set between the reading and our command is overwritten. That
 
 Several balancers that share the work are treated as one: all are read before any is changed, and a server must have the
 same name at all of them. If one does not answer, the others are used, and it is updated when it is back. After a reload
-that forgets our drains they are repeated.
+that forgets our drains they are repeated. A move of sessions is read back at every tick, and repeated in the same way.
 
 All governed backends are read together, with one table for each HAProxy. If a command is refused for one server, it is
 repeated at the next call, and the other servers are not affected.
@@ -74,6 +74,7 @@ class HAProxy(Actuator):
         )
         self._drained_by_us: frozenset[str] = frozenset()  # by the caller's journal, and by our commands since
         self._marks_to_keep: dict[str, Mark] = {}  # of this object's isolations, to repeat them after a reload
+        self._closed_to_keep: set[str] = set()  # those of them that were closed to their sessions
         self._fan_out = FanOut[Balancer](lambda balancer, deadline: balancer.socket.info(deadline))
 
     @property
@@ -221,6 +222,7 @@ class HAProxy(Actuator):
             balancer.write_mark(node, mark, order.deadline)
             if refused := balancer.close(node, order.deadline):
                 raise BalancerRefusedError(order.request, f"{balancer.socket.address}: {refused}")
+        self._closed_to_keep.add(node)
 
     def restore(self, node: str, mark: Mark, deadline_s: float) -> None:
         """End the drain at every balancer that has one."""
@@ -231,6 +233,7 @@ class HAProxy(Actuator):
             if problem := balancer.socket.missing_level(order.deadline):
                 raise BalancerRefusedError(order.request, problem)
         self._marks_to_keep.pop(node, None)
+        self._closed_to_keep.discard(node)
         for balancer in self._balancers:
             balancer.missed[node] = None
         self._change(order, Balancer.readmit, drained)
@@ -252,7 +255,7 @@ class HAProxy(Actuator):
         return latest
 
     def keep(self, isolated_nodes: frozenset[str], deadline_s: float) -> None:
-        """Repeat drains that a reload has ended, and changes that a balancer has missed."""
+        """Repeat what a balancer has missed, and what a reload or a late health check has undone."""
         ends_s = time.monotonic() + deadline_s
         ended = self._marks_to_keep.keys() - isolated_nodes
         if ended:
@@ -271,6 +274,7 @@ class HAProxy(Actuator):
                 elif not balancer.is_away and balancer.has_own_drain(node):
                     with suppress(PlantError):  # `complete` repeats it where the operator has taken the server out
                         balancer.hand_over(node, ends_s)
+        self._closed_to_keep &= self._marks_to_keep.keys()
         nodes = set(self._marks_to_keep)
         for balancer in self._balancers:
             nodes.update(balancer.missed)
@@ -279,6 +283,9 @@ class HAProxy(Actuator):
             if balancer.is_behind(self._marks_to_keep, until_s):
                 balancer.look("to keep nodes isolated", until_s, nodes)
                 balancer.catch_up(self._marks_to_keep, until_s)
+            if self._closed_to_keep:
+                balancer.look("to keep sessions moved", until_s, self._closed_to_keep)
+                balancer.keep_closed(self._closed_to_keep, until_s)
 
         if nodes:
             with suppress(PlantError):  # repeated next time; until then `nodes` shows the actual state

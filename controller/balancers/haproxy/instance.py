@@ -337,12 +337,27 @@ class Balancer:
 
     def close(self, node: str, ends_s: float) -> str:
         """Close a server that we have drained to its sessions; returns as `drain` does."""
-        server = self.servers[node]
-        statistics = self._statistics.get(self._backends.path(node))
-        if self.has_own_drain(node) and not (statistics and statistics.follows):
-            return self.drains.close(server, ends_s)
+        if self._closes_by_health(node):
+            return self.drains.close(self.servers[node], ends_s)
         self.maintenance.begin(node, ends_s)
         return ""
+
+    def keep_closed(self, nodes: Collection[str], ends_s: float) -> None:
+        """Close those of these servers again that are drained, but open to their sessions.
+
+        A health check that was under way sets its server up when it ends, although further checks are paused. Nothing
+        like that ends maintenance, so that is left to the operator who has ended it.
+        """
+        for node in sorted(self.servers.keys() & nodes):
+            server = self.servers[node]
+            is_open = server.state.is_isolated and not server.is_closed and self._closes_by_health(node)
+            if is_open and not self.closing_problem(node, ends_s):
+                self.drains.close(server, ends_s)
+
+    def _closes_by_health(self, node: str) -> bool:
+        """Whether a drained server can be set down. One that tracks another has no health of its own."""
+        statistics = self._statistics.get(self._backends.path(node))
+        return self.has_own_drain(node) and not (statistics and statistics.follows)
 
     def readmit(self, node: str, ends_s: float) -> str:
         """End a drain of ours; returns as `drain` does."""

@@ -4,8 +4,8 @@ A lower weight keeps only new users away, and so does a drain at HAProxy. The ot
 `session_price.py` finds that they gain, `own_faults.py` has proven that the fault is the server's, and the peers have
 room. A server that is still in service is drained for that, and a drained one is put into maintenance.
 
-Maintenance is a renewal of the isolation, and ends with it. The balancer shows whether it has begun, so a step that a
-reload has undone is decided again.
+Maintenance is a renewal of the isolation, and ends with it. The balancer shows whether it has begun, so a step that its
+driver could not hold is decided again.
 
 Source: docs/sessions.md.
 """

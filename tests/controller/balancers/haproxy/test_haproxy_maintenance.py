@@ -1,6 +1,7 @@
 """IACE's drains and moves of sessions at a real HAProxy are never mistaken for an operator's."""
 
 import shlex
+import socket
 import time
 import urllib.request
 
@@ -137,6 +138,26 @@ def test_what_an_earlier_release_has_left_is_ended(haproxy, state):
     assert first(actuator).serving
 
 
+@pytest.mark.parametrize("kind", [HAProxyServer, NewestHAProxyServer])
+def test_a_health_check_that_was_under_way_does_not_undo_the_move(tmp_path, kind):
+    """HAProxy sets the server up when that check passes, and the next tick sets it down again."""
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        listener.settimeout(TIMEOUT_S)
+        server = f"127.0.0.1:{listener.getsockname()[1]} check inter 1s rise 1"
+        with kind(tmp_path / "h", {"shop": {"s1": server}}) as haproxy, listener.accept()[0] as check:
+            check.recv(4096)
+            actuator = driver(haproxy)
+            actuator.isolate("s1", MARK, TIMEOUT_S)
+            actuator.move_sessions("s1", MARK, TIMEOUT_S)
+            check.sendall(b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n")
+            until(lambda: not first(actuator).is_in_maintenance)
+            actuator.keep(OURS, TIMEOUT_S)
+            assert (first(actuator).is_in_maintenance, actuator.servers[0].is_up) == (True, False)
+            actuator.restore("s1", MARK, TIMEOUT_S)
+            actuator.keep(OURS, TIMEOUT_S)
+            assert (first(actuator).serving, actuator.servers[0].is_checked) == (True, True)
+
+
 def test_the_sessions_of_a_tracking_server_move(tmp_path):
     """HAProxy does not let anybody set its health."""
     with WebServer() as web:
@@ -168,12 +189,12 @@ def test_an_operators_earlier_change_prevents_it(haproxy, change):
 
 @pytest.mark.parametrize("haproxy", [False, True], indirect=True, ids=["no state file", "state file"])
 def test_the_isolation_outlasts_a_reload_and_a_restart(haproxy):
-    """It stays IACE's: as maintenance with a state file, and otherwise as a drain whose sessions can move again."""
+    """It stays IACE's, and its sessions stay away."""
     actuator = in_maintenance(haproxy)
     haproxy.reload()
     actuator.keep(OURS, TIMEOUT_S)
     restarted = driver(haproxy)
     member = first(restarted)
-    assert (member.drained, member.held, member.keeps_sessions) == (True, False, not is_moved(haproxy))
+    assert (member.drained, member.held, member.keeps_sessions, is_moved(haproxy)) == (True, False, False, True)
     restarted.restore("s1", MARK, TIMEOUT_S)
     assert first(restarted).serving
