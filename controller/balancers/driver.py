@@ -25,6 +25,7 @@ from controller.balancers.kind import (
 )
 from controller.balancers.plan import DrainState, Goal, Refusal, Step, plan
 from metrics.errors import PlantError, PlantUnavailableError
+from metrics.server_choice import ANY_SERVER, Choice
 
 READING_MAX_S = 1.0  # a batch then reads again, so that it does not overwrite what an operator has changed since
 _RETRY_S = 0.02
@@ -110,6 +111,8 @@ class ListedServer(NamedTuple):
     mark: Mark | None = None
     is_healthy: bool = True  # False if its health check fails
     weight: Weight | None = None  # with its note; None if IACE cannot set it
+    choice: Choice = ANY_SERVER
+    is_backup: bool = False  # it gets requests only if no other server can take them
 
     @property
     def serves(self) -> bool:
@@ -145,9 +148,8 @@ class ListingDriver(Driver):
         servers = self._list(time.monotonic() + deadline_s)
         listing = list(servers), list(servers.values()), isolated_nodes
         if listing != self._members_listing:
-            self._listed_members = [
-                _member(name, server, is_ours=name in isolated_nodes) for name, server in servers.items()
-            ]
+            members = [_member(name, server, is_ours=name in isolated_nodes) for name, server in servers.items()]
+            self._listed_members = _with_backups(members) if any(member.is_backup for member in members) else members
             self._members_listing = listing
         return list(self._listed_members)
 
@@ -164,7 +166,9 @@ class ListingDriver(Driver):
         if not any(server_weights if nodes else map(attrgetter("note"), server_weights)):
             return ()
         weights = {
-            name: replace(server.weight, serves=server.serves) for name, server in servers.items() if server.weight
+            name: replace(server.weight, serves=server.serves and not server.is_backup)
+            for name, server in servers.items()
+            if server.weight
         }
         held_servers = {name for name, server in servers.items() if server.state.is_held}
         return [WeightTable(weights, self.weight_max, self._set_weights, held=held_servers)]
@@ -229,4 +233,18 @@ def _member(name: str, server: ListedServer, *, is_ours: bool) -> Member:
         has_weight=server.weight is not None,
         returns_by_weight=server.weight is not None and server.state.is_isolated,
         weight=float(server.weight.value) if server.weight else 1.0,
+        choice=server.choice,
+        is_backup=server.is_backup,
     )
+
+
+def _with_backups(members: Sequence[Member]) -> list[Member]:
+    """These members, whose backups wait while another one serves."""
+    is_served = any(member.serving and not member.is_backup for member in members)
+    is_backed_up = any(member.serving and member.is_backup for member in members)
+    return [
+        replace(member, waiting=is_served and member.admitted)
+        if member.is_backup
+        else replace(member, is_backed_up=is_backed_up and member.drained)
+        for member in members
+    ]

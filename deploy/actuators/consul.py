@@ -6,6 +6,8 @@
 Every agent has to answer in the same way at the port of the first one. For HTTPS, CONSUL_CACERT names the certificate
 of the agents' authority, and with `verify_incoming` CONSUL_CLIENT_CERT and CONSUL_CLIENT_KEY name our own.
 CONSUL_HTTP_TOKEN needs `service:write` and `node:read`. People use `consul maint`, which is never ended.
+
+Consul chooses no instance, its clients do. So tell IACE how they choose, with `choice` in [fleet.actuator].
 """
 
 import json

@@ -16,29 +16,43 @@ out. With `persistence_timeout`, known clients stay at an isolated server unless
 
 import os
 import sys
+from collections.abc import Iterator
 from ipaddress import ip_address
 from pathlib import Path
 
 REFUSED = 77
+FREE_SCHEDULERS = {"rr", "wrr", "lc", "wlc", "sed", "nq", "twos"}
 SERVICES, EXPIRES = Path("/proc/net/ip_vs"), Path("/proc/sys/net/ipv4/vs/expire_quiescent_template")
 folder, verb, *chosen = sys.argv[1:]
 
 
-def keeps_clients(server: str) -> bool:
-    """Whether known clients would still reach an isolated server."""
-    if not SERVICES.exists() or EXPIRES.read_text().strip() != "0":
-        return False
+def services_of(server: str) -> Iterator[list[str]]:
+    """The words of each virtual server that the kernel lists with this server: protocol, address, scheduler, flags."""
+    if not SERVICES.exists():
+        return
     address, _, port = server.rpartition(":")
     host = ip_address(address.strip("[]"))
     listed = f"[{host.exploded}]" if ":" in address else f"{int(host):08X}"  # as the kernel writes it
     entry = f"-> {listed}:{int(port):04X} "
-    is_persistent = False
+    service: list[str] = []
     for line in SERVICES.read_text().splitlines():
         if not line.startswith("  ->"):
-            is_persistent = "persistent" in line
-        elif entry in line and is_persistent:
-            return True
-    return False
+            service = line.split()
+        elif entry in line:
+            yield service
+
+
+def keeps_clients(server: str) -> bool:
+    """Whether known clients would still reach an isolated server."""
+    return any("persistent" in service for service in services_of(server)) and EXPIRES.read_text().strip() == "0"
+
+
+def choice(server: str) -> str:
+    """What chooses the server. A hash may turn the clients of an isolated one away, by flags that are not listed."""
+    services = list(services_of(server))
+    if not services or any(FREE_SCHEDULERS.isdisjoint(service) for service in services):
+        return "unknown"
+    return "client" if any("persistent" in service for service in services) else "nothing"
 
 
 def refuse_if_clients_stay(server: str) -> None:
@@ -63,7 +77,7 @@ if verb == "nodes":
         note = Path(f"{server}.mark")
         mark = note.read_text() if note.exists() else ""
         state = {"0": "in", "1": "isolated" if mark else "held"}.get(server.read_text().strip(), "held")
-        print(server.name, state, mark)
+        print(server.name, state, mark, f"choice={choice(server.name)}")
 else:
     server = Path(folder, chosen[0])
     note = Path(f"{server}.mark")

@@ -81,7 +81,11 @@ class Rule:
             health = aws("describe-target-health", "--target-group-arn", self.groups[name]["TargetGroupArn"])
             states = {target["TargetHealth"]["State"] for target in health["TargetHealthDescriptions"]}
             state = "in" if states & {"healthy", "unavailable"} else "down"  # the latter without health checks
-        return f"{name} {state} {self.mark(name)} weight={self.weight(name)} note={self.note(name)}"
+        stickiness = (
+            action.get("ForwardConfig", {}).get("TargetGroupStickinessConfig", {}) for action in self._actions
+        )
+        choice = "client" if any(setting.get("Enabled") for setting in stickiness) else "nothing"
+        return f"{name} {state} {self.mark(name)} weight={self.weight(name)} note={self.note(name)} choice={choice}"
 
     def set_weights(self, weights: Mapping[str, int]) -> None:
         """Change weights, and nothing else."""

@@ -8,6 +8,8 @@ The upstream has `include /etc/nginx/shop.servers;`, and that file a line for ea
 
 Each change reloads nginx, which reads all of its configuration. It then closes idle connections, and
 tries servers again that had failed `max_fails` times. If the configuration has an error, nothing is changed.
+
+Once a minute it reads in `nginx -T` how the upstream chooses a server, and keeps that in a file beside the servers.
 """
 
 import os
@@ -15,6 +17,8 @@ import re
 import shutil
 import subprocess
 import sys
+import time
+from contextlib import suppress
 from pathlib import Path
 
 REFUSED = 77
@@ -25,6 +29,12 @@ SERVER = re.compile(
 )  # with the mark, the note on its weight, and the comment of others behind them
 WEIGHT = re.compile(r"(?<=\s)weight=(\d+)")
 COMMENT = re.compile(r"[^\S\n]*#.*$", re.MULTILINE)
+UPSTREAM = re.compile(r"\bupstream\s+\S+\s*\{([^{}]*)\}")
+FREE = re.compile(r"(server|zone|least_conn|least_time|random|keepalive\w*|resolver\w*)( .*)?")  # directives
+BY_CLIENT = re.compile(r"ip_hash|sticky cookie .*|hash (\$(binary_)?remote_addr|\$cookie_\w+)+( consistent)?")
+ASKS_ON = re.compile(r"_next_upstream\s[^;]*\bhttp_40[34]\b")
+CHOICES = ("nothing", "client", "unknown", "key", "content")  # later ones bind a request more tightly
+CHOICE_S = 60.0
 file, verb, *chosen = sys.argv[1:]
 servers = Path(file).resolve()
 loaded = Path(f"{file}.loaded")  # what nginx has, from before a change until it has read the new file
@@ -43,6 +53,44 @@ def refuse(reason: str) -> None:
     """End without a change."""
     sys.stderr.write(f"nginx was not reloaded, and {servers} is as before: {reason.strip()}; {REMEDY}\n")
     sys.exit(REFUSED)
+
+
+def read_choice() -> str:
+    """What chooses the server in the upstreams that include the file."""
+    try:
+        dump = subprocess.run(["nginx", "-T"], capture_output=True, text=True, check=True).stdout
+    except (OSError, ValueError, subprocess.CalledProcessError):
+        return "unknown"
+    folder = Path("".join(re.findall(r"^# configuration file (.+):$", dump, re.MULTILINE)[:1])).parent
+    text = re.sub(r"(?m)(^|(?<=[\s;{}]))#.*|[\"']", "", dump)
+    choices = []
+    for block in UPSTREAM.findall(text):
+        lines = [" ".join(line.split()) for line in f"{block};{COMMENT.sub('', before)}".split(";") if line.strip()]
+        others = [line for line in lines if (folder / line.removeprefix("include ")).resolve() != servers]
+        if others != lines:
+            choices += ["content" if ASKS_ON.search(text) else "nothing", *map(choice_by, others)]
+    return max(choices, key=CHOICES.index, default="unknown")
+
+
+def choice_by(directive: str) -> str:
+    """What a directive of an upstream says about the choice."""
+    if BY_CLIENT.fullmatch(directive):
+        return "client"
+    if directive.startswith("hash "):
+        return "key"
+    return "nothing" if FREE.fullmatch(directive) else "unknown"
+
+
+def recent_choice() -> str:
+    """The choice as of the last minute, since nginx takes long to read a large configuration."""
+    saved = Path(f"{file}.choice")
+    with suppress(OSError):
+        if 0.0 <= time.time() - saved.stat().st_mtime < CHOICE_S and not os.environ.get("IACE_DOCTOR"):
+            return saved.read_text().strip("# \n")
+    choice = read_choice()
+    with suppress(OSError):
+        saved.write_text(f"# {choice}\n")  # a comment, in case nginx includes the whole folder
+    return choice
 
 
 def changed(line: re.Match[str]) -> str:
@@ -72,10 +120,13 @@ if verb == "nodes":
             sys.exit(f"nginx rejects its configuration, so it could not be reloaded: {REMEDY}")
         if not all(os.access(folder, os.W_OK) for folder in (Path(file).parent, servers.parent)):
             sys.exit(f"this user may not write to the folder of {file}, where a change begins as a new file")
+    choice = recent_choice()
     for _, name, parameters, mark, note, _ in SERVER.findall(before):
         downs = parameters.split().count("down")  # a second one is an operator's
         state = ("isolated" if mark and downs == 1 else "held") if downs else "in"
-        print(name, state, mark, f"weight={[*WEIGHT.findall(parameters), 1][0]}", note and f"note={note}")
+        weight = f"weight={[*WEIGHT.findall(parameters), 1][0]}"
+        backup = "backup=true" if "backup" in parameters.split() else ""
+        print(name, state, mark, weight, note and f"note={note}", f"choice={choice}", backup)
 else:
     if problem:
         refuse(problem)

@@ -11,7 +11,7 @@ To keep an isolated target out yourself, delete its tag.
 The role needs DescribeTargetGroups, DescribeTargetHealth, DescribeTags, AddTags, RemoveTags, RegisterTargets,
 DeregisterTargets and ec2:DescribeNetworkInterfaces. `iace doctor` tries all of them, with an address that no server
 has. AWS limits the number of calls, and each takes a second or more: use a `schedule.interval_s` of 5 or more, and
-raise `plant.deadline_s`.
+raise `plant.deadline_s`. Without DescribeTargetGroupAttributes, IACE assumes that clients are sticky.
 """
 
 import json
@@ -81,6 +81,15 @@ def attempt(operation: Callable[..., object], *arguments: str) -> None:
             raise
 
 
+def read_choice() -> str:
+    """What chooses a target. AWS hashes no part of a request, so at most it keeps clients at their targets."""
+    try:
+        attributes = aws("elbv2", "describe-target-group-attributes", "--target-group-arn", group)["Attributes"]
+    except subprocess.CalledProcessError:
+        return "client"
+    return "client" if {"Key": "stickiness.enabled", "Value": "true"} in attributes else "nothing"
+
+
 def try_rights() -> None:
     """Fail if a right is missing that an isolation or its end needs; changes nothing that lasts."""
     attempt(interfaces, NO_SERVER)
@@ -101,17 +110,18 @@ def main() -> None:
     if verb == "nodes":
         if os.environ.get("IACE_DOCTOR"):
             try_rights()
+        choice = f"choice={read_choice()}"
         for target in sorted({*health, *marks}):
             mark, _, owners = marks.get(target, "").partition(" ")
             state = health.get(target, "unused")
             if mark == RETURNING:
                 if state != "draining":
                     attempt(register, target, owners)  # the next call tries again
-                print(target, "in" if state == "healthy" else "down")
+                print(target, "in" if state == "healthy" else "down", choice)
             elif state in OUT:
-                print(target, "isolated" if mark else "held", mark)
+                print(target, "isolated" if mark else "held", mark, choice)
             else:
-                print(target, "in" if state == "healthy" else "down", mark)
+                print(target, "in" if state == "healthy" else "down", mark, choice)
         return
     target = chosen[0]
     mark, _, owners = marks.get(target, "").partition(" ")

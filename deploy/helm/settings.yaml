@@ -27,6 +27,7 @@ AccessLogSettings:
 ActuatorSettings:
   "kind": {"type": "string", "enum": ["none", "command", "envoy", "haproxy", "kubernetes", "nginx", "traefik"]}
   "command": {"type": "array", "items": {"type": "string"}}
+  "choice": {"type": "string", "enum": ["unknown", "nothing", "client", "key"]}
   "readmit_share": {"type": "number", "maximum": 1, "exclusiveMinimum": 0}
   "admin": {"type": "array", "items": {"type": "string"}}
   "cluster": {"type": "string", "minLength": 1}

@@ -423,7 +423,8 @@ tags, weights = state["tags"], state["weights"]
 match sys.argv[2:-2]:
     case ["describe-rules", "--rule-arns", "arn:rule"]:
         groups = [{"TargetGroupArn": f"arn:targetgroup/{name}/1", "Weight": own} for name, own in weights.items()]
-        actions = [{"AuthenticateOidcConfig": {}}, {"ForwardConfig": {"TargetGroups": groups}}]
+        forward = {"TargetGroups": groups, "TargetGroupStickinessConfig": {"Enabled": state.get("sticky", False)}}
+        actions = [{"AuthenticateOidcConfig": {}}, {"ForwardConfig": forward}]
         print(json.dumps({"Rules": [{"Actions": actions}]}))
     case ["describe-tags", "--resource-arns", "arn:rule"]:
         print(json.dumps({"TagDescriptions": [{"Tags": [{"Key": key, "Value": own} for key, own in tags.items()]}]}))
@@ -467,6 +468,8 @@ match words:
         print(json.dumps({{"NetworkInterfaces": found}}))
     case ["elbv2", "describe-target-groups", "--target-group-arns", "arn:shop"]:
         print(json.dumps({{"TargetGroups": [{{"VpcId": "vpc-shop"}}]}}))
+    case ["elbv2", "describe-target-group-attributes", "--target-group-arn", "arn:shop"]:
+        print(json.dumps({{"Attributes": [{{"Key": "stickiness.enabled", "Value": state.get("sticky", "false")}}]}}))
     case ["elbv2", "describe-tags", "--resource-arns", "arn:shop"]:
         listed = [{{"Key": key, "Value": value}} for key, value in tags.items()]
         print(json.dumps({{"TagDescriptions": [{{"ResourceArn": "arn:shop", "Tags": listed}}]}}))

@@ -52,7 +52,7 @@ class LogWriter(ExitStack):
         self.log.touch()
         command = json.dumps(["/bin/sh", "-c", _PROGRAM, str(self._states)])
         self.config.write_text(
-            f'[plant]\nkind = "fleet"\n[fleet.actuator]\nkind = "command"\ncommand = {command}\n'
+            f'[plant]\nkind = "fleet"\n[fleet.actuator]\nkind = "command"\ncommand = {command}\nchoice = "nothing"\n'
             f"[fleet.log]\nsources = {json.dumps([source or str(self.log)])}\nformat = {json.dumps(FORMAT)}\n"
         )
 

@@ -52,7 +52,7 @@ class SteadyEstate(Governing):
             "errors": {"bad": 'http_requests_total{code=~"5.."}', "of": "http_requests_total"},
             "slow": {"histogram": "http_request_duration_seconds"},
         }
-        actuator = {"kind": "command", "command": ["/nonexistent/balancer"]}
+        actuator = {"kind": "command", "command": ["/nonexistent/balancer"], "choice": "nothing"}
         plant = {"kind": "fleet", "url": "http://prometheus.invalid", "deadline_s": 60, "unavailable_s": 600}
         fleet = {"node": ["node"], "service": ["service"], "signals": signals, "actuator": actuator}
         return loader.load(None, {"plant": plant, "fleet": fleet})

@@ -8,6 +8,8 @@ The program is called without a shell, with one of these after the arguments tha
     weigh NAME WEIGHT NOTE [NAME WEIGHT NOTE …]     only if `nodes` adds `weight=WEIGHT [note=NOTE]` to its lines:
                         set weights, and store a note with each; "-" is no note
 
+A line may add `backup=true`, and `choice=CHOOSER` for what chooses the server of a request. Otherwise that is unknown.
+
 STATE is `in`, `down` (in, but its health check fails), `isolated` (by `isolate`) or `held` (out of service for another
 reason). The exit code is 0 for success and 77 for a refusal, with the reason on standard error. After any other code
 the effect is unknown. `iace doctor` sets IACE_DOCTOR for `nodes`: the program can then also check what isolations need.
@@ -17,6 +19,7 @@ import re
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from functools import lru_cache
+from typing import Literal
 
 from pydantic import Field
 
@@ -34,6 +37,7 @@ from controller.balancers.kind import (
 from controller.balancers.plan import DrainState
 from controller.runtime.doctor_findings import remedy, require
 from metrics.errors import ConfigInvalidError, PlantError, PlantUnavailableError
+from metrics.server_choice import ANY_SERVER, Choice, Chooser
 from metrics.shell_text import shell_command
 
 _STATES = ("in", "down", "isolated", "held")
@@ -57,6 +61,10 @@ class CommandKind(BalancerKind):
     command: tuple[str, ...] = Field(
         default=(), strict=False, description="The program that isolates and restores nodes, and its first arguments."
     )
+    choice: Literal["unknown", "nothing", "client", "key"] = Field(
+        default="unknown",
+        description="What [chooses the server](../keys.md) of a request, if the program does not say.",
+    )
     readmit_share: float = readmit_share_setting(", if the program has weights")
 
     def problems(self) -> Iterator[tuple[str, str]]:
@@ -70,7 +78,7 @@ class CommandKind(BalancerKind):
 
     def make_actuator(self) -> Actuator:
         """Create what calls the program."""
-        return Command(self.command)
+        return Command(self.command, chooser=Chooser(self.choice))
 
     def check_access(self, deadline_s: float) -> str:
         """Check that the program lists nodes."""
@@ -85,17 +93,22 @@ class CommandKind(BalancerKind):
 class Command(ListingDriver):
     """The nodes of an operator's program; `ConfigInvalidError` without a program.
 
+    `chooser` applies to the nodes for which the program names none.
+
     A program may keep a mark after an operator has readmitted its node, and then lists the operator's next drain as
     `isolated`. So a mark that may have outlasted its drain proves nothing, until IACE has written or deleted it.
     """
 
     removes_stale_marks = True
 
-    def __init__(self, command: Sequence[str], environment: Mapping[str, str] | None = None) -> None:
+    def __init__(
+        self, command: Sequence[str], environment: Mapping[str, str] | None = None, chooser: Chooser = Chooser.UNKNOWN
+    ) -> None:
         if not command:
             raise ConfigInvalidError("fleet.actuator.command", ["expected a program, such as /etc/iace/balancer"])
         self._command = tuple(command)
         self._environment = environment
+        self._chooser = chooser
         self._unmarked: frozenset[str] = frozenset()  # held nodes that IACE had isolated
         self._outlasted: dict[str, Mark] = {}  # by node, the marks that may have outlasted their drains
         self._listing: tuple[str, Mapping[str, ListedServer]] = "", {}  # the latest output, and the nodes in it
@@ -158,7 +171,7 @@ class Command(ListingDriver):
     def _parsed(self, output: str) -> Mapping[str, ListedServer]:
         lines = [line for line in output.splitlines() if line.strip()]
         try:
-            listed = dict(map(_parse, lines))
+            listed = dict(_parse(line, self._chooser) for line in lines)
         except ValueError as error:
             raise PlantUnavailableError(f"{self._called('nodes')}: {error}") from error
         if len(listed) < len(lines):
@@ -189,10 +202,10 @@ class Command(ListingDriver):
 
 
 @lru_cache(maxsize=16_384)  # most lines are the same each time
-def _parse(line: str) -> tuple[str, ListedServer]:
+def _parse(line: str, chooser: Chooser) -> tuple[str, ListedServer]:
     """The name of a node, and what else its line says."""
     name, state, *rest = [*line.split(), ""]
-    options = dict(word.split("=", 1) for word in rest if word.startswith(("weight=", "note=")))
+    options = dict(word.split("=", 1) for word in rest if word.startswith(("weight=", "note=", "choice=", "backup=")))
     rest = [word for word in rest if word.partition("=")[0] not in options]
     marks = [mark for word in rest if (mark := Mark.read(word))]
     addresses = [word for word in rest if word and not Mark.read(word)]
@@ -212,4 +225,19 @@ def _parse(line: str) -> tuple[str, ListedServer]:
         mark=next(iter(marks), None),
         is_healthy=state != "down",
         weight=weight,
+        choice=_choice(options.get("choice", Chooser.UNKNOWN), chooser),
+        is_backup=options.get("backup") == "true",
     )
+
+
+def _choice(reported: str, configured: Chooser) -> Choice:
+    """The choice by what a program has reported, or else by the setting."""
+    if reported in Chooser and reported != Chooser.UNKNOWN:
+        choice = Choice(Chooser(reported), f"the program reports `choice={reported}`")
+    elif configured is Chooser.UNKNOWN:
+        choice = Choice(
+            configured, 'the program does not say: set fleet.actuator.choice to "nothing", "client" or "key"'
+        )
+    else:
+        choice = Choice(configured, "fleet.actuator.choice")
+    return ANY_SERVER if choice.chooser is Chooser.NOTHING else choice

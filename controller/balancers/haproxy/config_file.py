@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from fnmatch import fnmatchcase
+from itertools import takewhile
 from typing import NamedTuple
 
 STATE_FILE_TRAP = (
@@ -19,8 +20,14 @@ _OTHER_SECTIONS = frozenset(
 _DEFAULT_ALGORITHMS = ("roundrobin", "random")  # depending on the version
 _UNNAMED_ALGORITHMS = ("", "none", "unknown")
 _VARIABLE = re.compile(r"\$(?:\{[^}]*\}|\w+)")
-_NBSRV = re.compile(r"(?<= )nbsrv(?:\(([^)]*)\))? (?:-m int )?(?:(lt|le|gt|ge|eq) )?([\d$:]\S*)")
-_SERVERS_MAX = 10_000
+ANY_BACKEND = "*"
+_NBSRV = re.compile(r"(?:(?P<comma>,)|^|(?<=\[))nbsrv(?:\((?P<argument>[^)]*)\))?(?![\w.-])")
+_STEPS = {"lt": (0,), "ge": (0,), "le": (1,), "gt": (1,), "eq": (0, 1)}  # from a compared number to such counts
+_ANY_COUNT = range(10_000)
+# These write a number into a log or an answer, where no rule reads it.
+_OUTPUTS = frozenset(
+    {"log-format", "log-format-sd", "error-log-format", "http-after-response", "http-response", "return"}
+)
 
 Lines = Sequence[tuple[str, ...]]  # the words of each line
 
@@ -69,15 +76,45 @@ def backend_settings(config: Iterable[str]) -> dict[str, list[tuple[str, ...]]]:
 
 
 def counts_in_rules(config: Sequence[str]) -> dict[str, set[int]]:
-    """For each backend, the numbers of servers at which a rule with `nbsrv` changes if one more leaves."""
+    """For each backend, the numbers of servers at which a rule with `nbsrv` may change if one more leaves.
+
+    What cannot be evaluated is unknown: a rule may then count `ANY_BACKEND`, and change at any number.
+    """
     counts: dict[str, set[int]] = {}
     for section, lines in {"": _split(config), **backend_settings(config)}.items():
-        for backend, operator, number in (match for line in lines for match in _NBSRV.findall(" ".join(line))):
-            steps = {"lt": [0], "ge": [0], "le": [1], "gt": [1]}.get(operator, [0, 1])
-            # IACE does not evaluate a variable or a range, so any number may matter.
-            numbers = [int(number) + step for step in steps] if number.isdecimal() else range(_SERVERS_MAX)
-            counts.setdefault(backend or section, set()).update(numbers)
+        for line in lines:
+            for position, word in enumerate(line):
+                is_only_output = "%[" in word and not _OUTPUTS.isdisjoint(line[:2])
+                for match in () if is_only_output else _NBSRV.finditer(word):
+                    is_compared = match.end() == len(word)
+                    numbers = _changing_counts(line[position + 1 :]) if is_compared else _ANY_COUNT
+                    counts.setdefault(_counted_backend(match, section), set()).update(numbers)
     return counts
+
+
+def _counted_backend(match: re.Match[str], section: str) -> str:
+    """The backend that a match of `_NBSRV` counts. As a converter, it takes the name from what is before it."""
+    name = match["argument"] or section
+    if match["comma"]:
+        literal = re.fullmatch(r"str\(([^()]+)\)", match.string[: match.start()])
+        name = literal[1] if literal else ANY_BACKEND
+    return ANY_BACKEND if "$" in name else name
+
+
+def _changing_counts(words: Sequence[str]) -> Collection[int]:
+    """The numbers at which a comparison such as `lt 2` or `-m int 0 2:3` changes with one less; it ends at a brace."""
+    operator = "eq"
+    numbers: set[int] = set()
+    for word in takewhile("}".__ne__, words):
+        if word in _STEPS:
+            operator = word
+        elif word.isdecimal():
+            numbers.update(int(word) + step for step in _STEPS[operator])
+        elif bounds := re.fullmatch(r"(\d*):(\d*)", word):
+            numbers.update(int(bound) + step for step, bound in enumerate(bounds.groups()) if bound)
+        elif word not in ("-m", "int", "--"):
+            return _ANY_COUNT
+    return numbers or _ANY_COUNT
 
 
 def differences(config: Sequence[str], running: RunningSetup) -> Iterator[str]:

@@ -192,7 +192,7 @@ class Balancer:
     def _needed_by_rules(self) -> Iterator[str]:
         """The servers whose drain would trigger a rule with `nbsrv`, which often takes a whole site offline."""
         for backend, counts in self.routing.counts_in_rules.items():
-            usable = [name for name, server in self.servers.items() if server.backend == backend and server.serving]
+            usable = [name for name in self._names.get(backend, ()) if self.servers[name].serving]
             active = [name for name in usable if not self._is_backup(name)]
             is_replaced = len(active) == 1 and len(usable) > 1  # `nbsrv` then counts a backup
             if len(active) in counts and not is_replaced:

@@ -11,14 +11,14 @@ from collections.abc import Collection, Iterable, Mapping, Sequence, Set as Abst
 
 from controller.balancers.haproxy import choice
 from controller.balancers.haproxy.choice import REQUESTS_MIN
-from controller.balancers.haproxy.config_file import backend_settings, counts_in_rules
+from controller.balancers.haproxy.config_file import ANY_BACKEND, backend_settings, counts_in_rules
 from controller.balancers.haproxy.loaded import LoadedConfig, Statistics
 from controller.balancers.haproxy.runtime_api import StatsSocket
 from controller.balancers.haproxy.servers import BackendStatistics, ServerStatistics
 from metrics.server_choice import ANY_SERVER, Choice, tightest
 
 BY_RULES = "HAProxy selects it by a rule such as `use-server`, which sends it requests also while it is drained"
-BY_COUNT = "a rule of HAProxy counts the servers with `nbsrv`, and would take effect with one less"
+BY_COUNT = "a rule of HAProxy counts the servers with `nbsrv`, and may take effect with one less"
 _TABLE = re.compile(r"^# table: ([^,]+), type: (\w+)", re.MULTILINE)
 
 _TableTypes = Mapping[str, Collection[str]]  # such as "ip" or "string", by backend
@@ -98,7 +98,11 @@ class Routing:
         self._lines = lines
         self._algorithms = algorithms
         variables = choice.variables_in(lines or ())
-        self.counts_in_rules = counts_in_rules(lines or ())
+        counts = counts_in_rules(lines or ())
+        in_any = counts.get(ANY_BACKEND, set())
+        self.counts_in_rules = {
+            name: counts.get(name, set()) | in_any for name in algorithms if in_any or name in counts
+        }
         self._configured = {}
         for name, settings in backend_settings(lines or ()).items():
             self._configured[name] = choice.configured_choice(settings, variables, algorithms.get(name, ""))

@@ -1,5 +1,6 @@
 """Balancers that are controlled by an operator's own program."""
 
+import json
 import os
 import re
 import runpy
@@ -10,11 +11,12 @@ from pathlib import Path
 
 import pytest
 
-from controller.balancers.command import Command
+from controller.balancers.command import Command, CommandKind
 from controller.balancers.kind import Mark
 from controller.runtime.doctor_findings import CheckFailedError
 from controller.runtime.processes import OUTPUT_MAX_BYTES, run_program
 from metrics.errors import PlantRefusedError, PlantUnavailableError
+from metrics.server_choice import Chooser
 from testbed.real.command_stage import PROGRAMS, ConsulStage, ListenerRuleStage, NginxStage, TargetGroupStage
 
 DEADLINE_S = 60.0
@@ -42,6 +44,30 @@ def test_states_and_addresses():
         "[::1]:4": {"held"},
     }
     assert [member.address for member in members] == [None, "h:1", "h:2", "c:3", "[::1]:4"]
+
+
+@pytest.mark.parametrize(
+    ("reported", "configured", "chooser"),
+    [
+        ("", "unknown", Chooser.UNKNOWN),
+        ("choice=later", "unknown", Chooser.UNKNOWN),
+        ("choice=nothing", "unknown", Chooser.NOTHING),
+        ("choice=unknown", "client", Chooser.CLIENT),
+        ("", "nothing", Chooser.NOTHING),
+        ("choice=key", "nothing", Chooser.KEY),
+    ],
+)
+def test_the_choice_is_unknown_unless_the_program_or_the_setting_names_it(reported, configured, chooser):
+    """What the program has read outranks the setting."""
+    kind = CommandKind(command=(sys.executable, "-c", f"print('a in {reported}')"), choice=configured)
+    assert [member.choice.chooser for member in kind.read_members(DEADLINE_S)] == [chooser]
+
+
+@pytest.mark.parametrize(("peer", "is_waiting"), [("in", True), ("down", False)])
+def test_a_backup_waits_while_another_server_serves(peer, is_waiting):
+    """The return of a drained server could take the requests from it."""
+    drained, _, backup = listing(f"ours isolated {MARK.text}\npeer {peer}\nspare in backup=true")
+    assert (drained.is_backed_up, backup.is_backup, backup.waiting) == (True, True, is_waiting)
 
 
 @pytest.mark.parametrize(
@@ -143,6 +169,61 @@ def nginx(tmp_path):
     """Three servers in a file that a real nginx includes."""
     with NginxStage(tmp_path) as stage:
         yield stage
+
+
+def choosers(stage):
+    return {member.choice.chooser for member in stage.kind().read_members(DEADLINE_S)}
+
+
+@pytest.mark.proof
+@pytest.mark.parametrize(
+    ("old", "new", "chooser"),
+    [
+        ("upstream shop {", "upstream shop { least_conn; # hash $uri;\n", Chooser.NOTHING),
+        ("upstream shop {", "upstream other { hash $uri; server 127.0.0.1:1; } upstream shop {", Chooser.NOTHING),
+        ("upstream shop {", "upstream shop { ip_hash;", Chooser.CLIENT),
+        ("upstream shop {", "upstream shop { hash $arg_room consistent;", Chooser.KEY),
+        ("upstream shop {", "upstream shop { include /nonexistent/*.conf;", Chooser.UNKNOWN),
+        ("upstream shop {", "upstream shop { unfinished", Chooser.UNKNOWN),
+        ("proxy_pass", "proxy_next_upstream error http_404; proxy_pass", Chooser.CONTENT),
+    ],
+)
+def test_the_program_for_nginx_reports_the_choice(nginx, old, new, chooser):
+    """It is unknown if a part of the upstream cannot be read."""
+    config = nginx.directory / "nginx.conf"
+    config.write_text(config.read_text().replace(old, new))
+    assert choosers(nginx) == choosers(nginx) == {chooser}
+
+
+def test_the_programs_for_aws_report_sticky_clients(tmp_path):
+    """AWS binds requests to targets in no other way."""
+    for name in ("group", "rule"):
+        (tmp_path / name).mkdir()
+    with TargetGroupStage(tmp_path / "group") as group:
+        assert choosers(group) == {Chooser.NOTHING}
+        group.change(sticky="true")
+        assert choosers(group) == {Chooser.CLIENT}
+    with ListenerRuleStage(tmp_path / "rule") as rule:
+        assert choosers(rule) == {Chooser.NOTHING}
+        (rule.directory / "rule.json").write_text(json.dumps({**rule.stored(), "sticky": True}))
+        assert choosers(rule) == {Chooser.CLIENT}
+
+
+@pytest.mark.parametrize(
+    ("scheduler", "choice"), [("wlc", "nothing"), ("rr persistent 300 FFFFFFFF", "client"), ("sh", "unknown")]
+)
+def test_the_program_for_keepalived_reports_the_choice(tmp_path, monkeypatch, capsys, scheduler, choice):
+    """It reads the kernel's list of virtual servers."""
+    (tmp_path / "10.0.0.1:80").write_text("0")
+    kernel = {
+        "/proc/net/ip_vs": f"IP Virtual Server\nTCP  0A000009:0050 {scheduler}\n  -> 0A000001:0050   Masq  1  0  0\n"
+    }
+    read_text, exists = Path.read_text, Path.exists
+    monkeypatch.setattr(Path, "read_text", lambda path: kernel.get(str(path)) or read_text(path))
+    monkeypatch.setattr(Path, "exists", lambda path: str(path) in kernel or exists(path))
+    monkeypatch.setattr(sys, "argv", ["keepalived.py", str(tmp_path), "nodes"])
+    runpy.run_path(str(PROGRAMS / "keepalived.py"))
+    assert capsys.readouterr().out.split() == ["10.0.0.1:80", "in", f"choice={choice}"]
 
 
 @pytest.mark.proof

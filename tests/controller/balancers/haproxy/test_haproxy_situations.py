@@ -176,7 +176,18 @@ def test_a_server_that_a_rule_selects_cannot_be_drained(tmp_path, webs, balanced
         assert [own.drain_problem for own in members(actuator).values()] == [BY_RULES, "", ""]
 
 
-@pytest.mark.parametrize("condition", ["nbsrv(shop) lt 2", "nbsrv le 1", "nbsrv(shop) -m int eq 1"])
+@pytest.mark.parametrize(
+    "condition",
+    [
+        "nbsrv(shop) lt 2",
+        "nbsrv le 1",
+        "nbsrv(shop) -m int eq 1",
+        "nbsrv(shop) 0 1",
+        "nbsrv(shop) 0:1",
+        "str(shop),nbsrv lt 2",
+        "be_name,nbsrv() lt 2",
+    ],
+)
 def test_no_drain_triggers_a_rule_that_counts_the_servers(tmp_path, webs, condition):
     """The first of three servers may leave. A second drain would turn every client away."""
     rule = f"http-request deny if {{ {condition} }}"
@@ -187,6 +198,22 @@ def test_no_drain_triggers_a_rule_that_counts_the_servers(tmp_path, webs, condit
             actuator.isolate("shop/s2", MARK, DEADLINE_S)
         assert [member.drain_problem for member in members(actuator, "shop/s1").values()] == ["", BY_COUNT, BY_COUNT]
         urllib.request.urlopen(haproxy.fronts["shop"]).close()
+
+
+@pytest.mark.parametrize(
+    ("rule", "problem"),
+    [
+        ("http-request set-var(txn.left) nbsrv(shop)", BY_COUNT),
+        ("http-request set-var-fmt(txn.left) %[nbsrv(shop)]", BY_COUNT),
+        ("http-request deny if { nbsrv(shop),mul(2) lt 5 }", BY_COUNT),
+        ("http-response set-header X-Servers %[nbsrv(shop)]", ""),
+        ("acl nbsrv_is_low path /nbsrv", ""),
+    ],
+)
+def test_a_count_of_servers_that_cannot_be_evaluated_may_matter_at_any_number(tmp_path, webs, rule, problem):
+    """A number that is only shown to clients triggers nothing."""
+    with governed(tmp_path, {"shop": servers_of(webs)}, rule) as (_, actuator):
+        assert [member.drain_problem for member in members(actuator).values()] == [problem] * 3
 
 
 def test_a_server_whose_clients_stick_to_it_can_be_drained(tmp_path, webs):
