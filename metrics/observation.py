@@ -539,6 +539,7 @@ class Servers:
         repaired: nodes that this controller is repairing, or has on probation after that.
         with_sessions: nodes that this controller has drained, and that their balancer can also close to their sessions.
         in_maintenance: nodes for which it has done that.
+        hiding_takeover: nodes that this controller keeps out by a state whose repetition by an operator would not show.
         unavailable: nodes that have answered all of their latest logged requests with 502, 503 or 504.
         with_own_errors: nodes whose latest logged errors had another status, which no start explains.
         hitting_many_clients: nodes with a fault that a log has proven by the requests of many clients.
@@ -596,6 +597,7 @@ class Servers:
     losing_sessions: frozenset[NodeId] = frozenset()
     backups: frozenset[NodeId] = frozenset()
     backed_up: frozenset[NodeId] = frozenset()
+    hiding_takeover: frozenset[NodeId] = frozenset()
 
     @classmethod
     def all_serving(cls, count: int) -> Servers:

@@ -95,6 +95,9 @@ class Member:
     open_requests: int = 0  # of a drained server, such as WebSockets, as far as the balancer tells
     keeps_sessions: bool = False  # we have drained it, and `Actuator.move_sessions` would close it to cookies too
     is_in_maintenance: bool = False  # we have done that
+    # We keep it out by a state that operators set too, and the balancer does not record a command that changes nothing.
+    hides_takeover: bool = False
+    has_own_mark: bool = False  # it is drained as only IACE does it, so its mark is not left from an earlier drain
     is_replaceable: bool = False  # an isolation would make it disposable, and `Actuator.replace` is possible
     is_deleted: bool = False  # it was disposable, and is listed for as long as the caller counts it as isolated
     session_command: str = ""  # by which a person moves its sessions; only for a server that we have isolated

@@ -502,6 +502,7 @@ class FleetPlant(Plant):
             "with_sessions": frozenset(member.name for member in not_admitted if member.keeps_sessions),
             "backups": frozenset(member.name for member in marked_in_use if member.is_backup),
             "backed_up": frozenset(member.name for member in not_admitted if member.is_backed_up),
+            "hiding_takeover": frozenset(member.name for member in not_admitted if member.hides_takeover),
             "in_maintenance": frozenset(member.name for member in not_admitted if member.is_in_maintenance),
             "failing_check": frozenset(member.name for member in failing),
             "stopped": frozenset(member.name for member in failing if not member.still_runs),

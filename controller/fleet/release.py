@@ -343,6 +343,8 @@ class LeftIsolations:
             self._may_be_renamed |= new
         if new and self._actuator.removes_stale_marks:
             self._may_be_marked |= new.difference(member.name for member in members if member.is_disposable)
+        if new:  # an earlier leader may finish a drain after this one has given it up
+            self._may_be_marked |= new.intersection(member.name for member in members if member.has_own_mark)
         self._may_be_marked &= drained
         self._drained = drained
         self._marks = {node: mark for node, mark in self._marks.items() if node in drained and mark.until_s}

@@ -19,6 +19,7 @@ REPAIR_FAILED = "IaceRepairFailed"
 SESSIONS_STUCK = "IaceSessionsStuck"
 OUT_LONG_S = HOUR_S
 _TOO_BUSY = (Guard.CAPACITY, Guard.CAPACITY_UNDONE)
+_NEED_A_PERSON = (Guard.RETURN_FAILED, Guard.TAKEOVER_HIDDEN)
 _SERVING = (ServerState.HEALTHY, ServerState.NO_DATA, ServerState.SUSPECT, ServerState.BAD)
 
 
@@ -67,8 +68,7 @@ def _of_server(
         drained = condition(ISOLATED, since_s=since_s, relapses=max(server.offences - 1, 0))
         yield drained
         # IACE will not readmit such a server, so operators hear that now instead of after an hour.
-        has_return_failed = server.refusal is not None and server.refusal.guard == Guard.RETURN_FAILED
-        if server.is_flapping or has_return_failed:
+        if server.is_flapping or (server.refusal is not None and server.refusal.guard in _NEED_A_PERSON):
             yield replace(drained, alert=OUT_LONG, figures={"is_flapping": server.is_flapping})
     elif not is_active:
         is_held = view.held is not None and view.held[index]

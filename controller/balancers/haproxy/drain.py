@@ -73,7 +73,9 @@ class HAProxy(Actuator):
             Balancer(address, self._backends, readmit_share, files) for address in dict.fromkeys(sockets)
         )
         self._drained_by_us: frozenset[str] = frozenset()  # by the caller's journal, and by our commands since
-        self._marks_to_keep: dict[str, Mark] = {}  # of this object's isolations, to repeat them after a reload
+        self._marks_to_keep: dict[str, Mark] = {}  # of the journal's drains, to repeat them after a reload
+        self._may_act = False  # a dry run calls `keep` with the journal's isolations too, but never `complete`
+        self._followed: frozenset[str] = frozenset()  # the isolations in the journal at the latest `keep`
         self._closed_to_keep: set[str] = set()  # those of them that were closed to their sessions
         self._fan_out = FanOut[Balancer](lambda balancer, deadline: balancer.socket.info(deadline))
 
@@ -257,6 +259,8 @@ class HAProxy(Actuator):
     def keep(self, isolated_nodes: frozenset[str], deadline_s: float) -> None:
         """Repeat what a balancer has missed, and what a reload or a late health check has undone."""
         ends_s = time.monotonic() + deadline_s
+        with suppress(PlantError):  # repeated next time
+            self._inherit(isolated_nodes, ends_s)
         ended = self._marks_to_keep.keys() - isolated_nodes
         if ended:
             with suppress(PlantError):  # the previous reading counts instead
@@ -291,9 +295,21 @@ class HAProxy(Actuator):
             with suppress(PlantError):  # repeated next time; until then `nodes` shows the actual state
                 self._ask_each(catch_up, ends_s)
 
+    def _inherit(self, isolated_nodes: frozenset[str], ends_s: float) -> None:
+        """Keep the journal's drains that an earlier controller has begun or was ending, perhaps at one balancer."""
+        if not self._may_act:
+            return
+        new = isolated_nodes - self._followed - self._marks_to_keep.keys()
+        for balancer in self._read_servers("to take over isolations", ends_s, new) if new else ():
+            marks = balancer.inherit(new, ends_s)
+            self._marks_to_keep |= marks
+            self._closed_to_keep.update(node for node in marks if balancer.servers[node].is_closed)
+        self._followed = isolated_nodes
+
     def complete(self, on_probation: frozenset[str], deadline_s: float, *, renew: bool = True) -> None:
         """Hand drains over to operators, and end old ones that HAProxy has loaded from its state file."""
         del renew
+        self._may_act = True
         nodes: set[str] = set()
         for balancer in self._balancers:
             nodes.update(balancer.unfinished(self._drained_by_us))
@@ -436,6 +452,8 @@ def _merged(members: Sequence[Member]) -> Member:
         choice=tightest(*(member.choice for member in members)),
         keeps_sessions=any(member.keeps_sessions for member in members),
         is_in_maintenance=all(member.is_in_maintenance for member in members),
+        has_own_mark=all(member.has_own_mark for member in members),
+        hides_takeover=any(member.hides_takeover for member in members),
         open_requests=sum(member.open_requests for member in members),
         session_command="; ".join(member.session_command for member in members if member.session_command),
         request_limit=sum(limits) if all(limits) else 0,  # if one limit is unknown, so is their sum

@@ -21,7 +21,7 @@ from controller.balancers.haproxy.routing import BY_COUNT, BY_RULES, Routing
 from controller.balancers.haproxy.runtime_api import StatsSocket
 from controller.balancers.haproxy.servers import OWN_DRAIN, CheckStatus, Server, ServerStatistics
 from controller.balancers.haproxy.standbys import IdleBackends, Standbys
-from controller.balancers.haproxy.variables import SavedNotes, ServerVariables
+from controller.balancers.haproxy.variables import EXPERIMENTAL_MODE, SavedNotes, ServerVariables
 from controller.balancers.haproxy.weights import WEIGHT_MAX, ServerWeights
 from controller.balancers.kind import (
     BalancerRefusedError,
@@ -229,6 +229,9 @@ class Balancer:
         member.open_requests = self._open_requests(name) if is_ours else 0
         member.keeps_sessions = is_ours and not server.is_closed and not self._lacks_sessions(name)
         member.is_in_maintenance = is_ours and server.is_closed
+        member.has_own_mark = server.drained and self.has_own_drain(name) and bool(server.mark)
+        uses_states = server.has_dns_record or self._is_tracking(name)
+        member.hides_takeover = is_ours and uses_states and server.own_bits != OWN_DRAIN
 
     def weight_tables(self, nodes: Collection[str], ends_s: float) -> list[WeightTable]:
         """The weights in the backends of these servers, as of the latest read."""
@@ -325,12 +328,14 @@ class Balancer:
             return BY_COUNT
         server = self.servers[node]
         self.maintenance.forget(node, ends_s)
+        mark = self.missed.get(node)
+        marking = [EXPERIMENTAL_MODE, self._marks.command(node, mark.text)] if mark and self._keeps_marks else []
         if server.has_dns_record:  # each answer of DNS would set its weight again
             bit = answers.DRAIN
-            refused = self._set_state(node, "drain", ends_s)
+            refused = self._set_state(node, "drain", ends_s, *marking)
         else:
             bit = OWN_DRAIN
-            refused = self.drains.begin(server, ends_s)
+            refused = self.drains.begin(server, ends_s, marking)
         if not refused:
             self._note_change(node, admin=server.admin | bit, own_bits=bit)
         return refused
@@ -356,8 +361,11 @@ class Balancer:
 
     def _closes_by_health(self, node: str) -> bool:
         """Whether a drained server can be set down. One that tracks another has no health of its own."""
+        return self.has_own_drain(node) and not self._is_tracking(node)
+
+    def _is_tracking(self, node: str) -> bool:
         statistics = self._statistics.get(self._backends.path(node))
-        return self.has_own_drain(node) and not (statistics and statistics.follows)
+        return statistics is not None and bool(statistics.follows)
 
     def readmit(self, node: str, ends_s: float) -> str:
         """End a drain of ours; returns as `drain` does."""
@@ -381,8 +389,9 @@ class Balancer:
         if not self.drains.end(server, ends_s):
             self.write_mark(node, None, ends_s)
 
-    def _set_state(self, node: str, state: str, ends_s: float) -> str:
-        return self.socket.ask(f"set server {self._backends.path(node)} state {state}", ends_s)
+    def _set_state(self, node: str, state: str, ends_s: float, *before: str) -> str:
+        commands = [*before, f"set server {self._backends.path(node)} state {state}"]
+        return self.socket.ask("; ".join(commands), ends_s).strip()
 
     def write_mark(self, node: str, mark: Mark | None, ends_s: float) -> None:
         """Set a server's mark, if this HAProxy supports variables. None empties it, and ends what a drain has left."""
@@ -395,7 +404,7 @@ class Balancer:
             self.maintenance.forget(node, ends_s)
             self.drains.forget(self.servers[node], ends_s)
         else:
-            self.drains.renew(node, ends_s)
+            self.drains.renew(self.servers[node], ends_s)
 
     def read_marks(self, ends_s: float) -> Mapping[str, Mark | None]:
         """The marks of all servers that have had one since HAProxy was started; None for an empty one."""
@@ -403,6 +412,17 @@ class Balancer:
         # An operator may have readmitted a server while no IACE ran, and `complete` has to resume its checks.
         in_service = {node: self.servers[node] for node in marks if marks[node] and self.servers[node].admitted}
         self.drains.recognised(in_service, ends_s)
+        return marks
+
+    def inherit(self, nodes: Collection[str], ends_s: float) -> dict[str, Mark]:
+        """Take over the drains of these isolated servers from an earlier controller, and return their marks."""
+        marks = {}
+        for node in self.servers.keys() & nodes:
+            server = self.servers[node]
+            if server.drained and (mark := Mark.read(server.mark or "")):
+                marks[node] = mark
+            elif not server.weight and server.mark is None and not self.weights.has_note(node, ends_s):
+                self.drains.inherit(server, ends_s)
         return marks
 
     def is_behind(self, isolated: Collection[str], ends_s: float) -> bool:

@@ -5,18 +5,20 @@ moves sessions by pausing the health check and setting the server down. An opera
 
 A note in a variable says what to put back. A reload deletes it, while a state file keeps the changes. So IACE's data
 directory has a copy, also of the drains that have ended, since the state file may be old.
+
+Another variable has the configured weight from before the drain. If that has changed since, it outranks the note.
 """
 
 import re
 import time
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Self
 
 from controller.balancers.backends import GovernedBackends
 from controller.balancers.haproxy.runtime_api import StatsSocket
 from controller.balancers.haproxy.servers import OWN_DRAIN, Server
-from controller.balancers.haproxy.variables import SavedNotes, ServerVariables
+from controller.balancers.haproxy.variables import EXPERIMENTAL_MODE, SavedNotes, ServerVariables
 
 SLACK_S = 3.0  # HAProxy reports whole seconds, and a command may be late
 DRAINS_SAVED = 10  # of each server, to recognise them in an old state file
@@ -61,12 +63,17 @@ class OwnDrains:
         self._path = backends.path
         self._saved = saved
         self._variables = ServerVariables(socket, "iace_drained", backends)
+        self._configured = ServerVariables(socket, "iace_configured", backends)
 
     def recognised(self, servers: Mapping[str, Server], ends_s: float) -> dict[str, Server]:
         """Those of these servers that have a note, each with the weight and the agent-check that it returns with."""
         texts = self._variables.read(servers, ends_s)
+        configured = self._configured.read([node for node, text in texts.items() if text], ends_s)
+        reconfigured = {node for node, text in configured.items() if text != str(servers[node].configured)}
         for node, server in servers.items():
             note = DrainNote.read(texts[node]) if node in texts else self._after_reload(server, ends_s)
+            if note is not None and node in reconfigured:  # it was deleted and added again, without a reload
+                note = replace(note, weight=server.configured)
             if note is None or server.weight:
                 self.outdated.discard(node)
             if note is not None:
@@ -75,35 +82,52 @@ class OwnDrains:
             self.notes.pop(node, None)
             if not server.weight:  # it is an operator's, also after the next reload
                 self._saved.save_all({self._key(node): "", self._ended_key(node): ""})
-        return {node: _with_note(servers[node], self.notes[node]) for node in servers.keys() & self.notes.keys()}
+        noted = (node for node in servers.keys() & self.notes.keys() if self.notes[node].weight)
+        return {node: _with_note(servers[node], self.notes[node]) for node in noted}
 
-    def begin(self, server: Server, ends_s: float) -> str:
-        """Drain a server that is in service."""
+    def begin(self, server: Server, ends_s: float, marking: Sequence[str]) -> str:
+        """Drain a server that is in service.
+
+        `marking` are the commands that store its mark, and none if this HAProxy has no variables. They share a request
+        with the note and the drain: nothing would end a drain without them, and a new leader deletes them without one.
+        """
         self.resume_checks(server, ends_s)  # of a drain that an operator has just ended
         note = DrainNote(server.weight, int(time.time()), server.unchanged_s, pauses_agent=server.agent)
-        self._write(server.name, note, ends_s)  # first: after a crash, nothing would end a drain that has no note
+        self._save(server.name, note)
+        commands = [*marking, *self._noting(server, note)] if marking else []
         path = self._path(server.name)
         pause = [f"disable agent {path}"] if server.agent else []
-        return self._ask([*pause, f"set server {path} weight 0"], ends_s)
+        return self._ask([*commands, *pause, f"set server {path} weight 0"], ends_s)
 
-    def renew(self, node: str, ends_s: float) -> None:
+    def inherit(self, server: Server, ends_s: float) -> None:
+        """Note a weight of 0 that the journal records as a drain, if a reload has left nothing else of that drain.
+
+        The copy of its note is in the data directory of the leader before, so it returns with its configured weight.
+        """
+        if server.weight or not server.configured or self._variables.read([server.name], ends_s):
+            return
+        is_closed = not server.is_up and not server.is_checked and not server.manual
+        began_at = int(time.time())
+        note = DrainNote(server.configured, began_at, server.unchanged_s, pauses_check=is_closed, is_closed=is_closed)
+        self._write(server, note, ends_s)
+
+    def renew(self, server: Server, ends_s: float) -> None:
         """Store a server's note again, which a reload may have deleted."""
-        if node in self.notes:
-            self._write(node, self.notes[node], ends_s)
+        if server.name in self.notes:
+            self._write(server, self.notes[server.name], ends_s)
 
     def close(self, server: Server, ends_s: float) -> str:
         """Set a drained server down, so that its sessions go elsewhere."""
         note = self.notes[server.name]
         note = replace(note, pauses_check=note.pauses_check or server.is_checked, is_closed=True)
-        self._write(server.name, note, ends_s)
+        self._write(server, note, ends_s)
         path = self._path(server.name)
         pause = [f"disable health {path}"] if server.is_checked else []
         return self._ask([*pause, f"set server {path} health down"], ends_s)
 
     def change_return_weight(self, node: str, weight: int) -> str:
         """Note another weight for a drained server, and return the command that stores this at HAProxy."""
-        self.notes[node] = replace(self.notes[node], weight=weight)
-        self._saved.save(self._key(node), self.notes[node].text)
+        self._save(node, replace(self.notes[node], weight=weight))
         return self._variables.command(node, self.notes[node].text)
 
     def end(self, server: Server, ends_s: float) -> str:
@@ -170,10 +194,20 @@ class OwnDrains:
                 return note
         return None
 
-    def _write(self, node: str, note: DrainNote, ends_s: float) -> None:
+    def _write(self, server: Server, note: DrainNote, ends_s: float) -> None:
+        self._save(server.name, note)
+        self._ask([EXPERIMENTAL_MODE, *self._noting(server, note)], ends_s)
+
+    def _save(self, node: str, note: DrainNote) -> None:
         self.notes[node] = note
         self._saved.save(self._key(node), note.text)
-        self._variables.write(node, note.text, ends_s)
+
+    def _noting(self, server: Server, note: DrainNote) -> list[str]:
+        """The commands that store a note at HAProxy."""
+        return [
+            self._variables.command(server.name, note.text),
+            self._configured.command(server.name, str(server.configured)),
+        ]
 
     def _ask(self, commands: list[str], ends_s: float) -> str:
         return self._socket.ask("; ".join(commands), ends_s).strip()

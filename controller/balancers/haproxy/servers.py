@@ -94,9 +94,10 @@ class Server:
     is_closed: bool = False  # IACE has closed it to its sessions
 
     @property
-    def settable(self) -> tuple[str, str | None, int, int]:
+    def settable(self) -> tuple[str, str | None, int, int, int]:
         """What an operator can change, as HAProxy has it."""
-        return self.name, self.address, self.admin & ~OWN_DRAIN, 0 if self.admin & OWN_DRAIN else self.weight
+        weight = 0 if self.admin & OWN_DRAIN else self.weight
+        return self.name, self.address, self.admin & ~OWN_DRAIN, weight, self.configured
 
     @property
     def is_up(self) -> bool:

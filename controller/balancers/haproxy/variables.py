@@ -12,6 +12,7 @@ from controller.balancers.haproxy.runtime_api import StatsSocket, in_batches
 from controller.runtime.files import json_bytes, write_atomically
 from controller.runtime.format_version import VERSION_KEY, read_document
 
+EXPERIMENTAL_MODE = "experimental-mode on"  # for the rest of a request, which may then set variables
 _VALUE = re.compile(r"^(proc\.\S+): type=str value=<(.*)>$", re.MULTILINE)
 
 
@@ -29,7 +30,7 @@ class ServerVariables:
 
     def write(self, server: str, text: str, ends_s: float, *commands: str) -> str:
         """Set a server's text, and run commands in the same request; returns the reason of a refusal, else ""."""
-        line = "; ".join(["experimental-mode on", self.command(server, text), *commands])
+        line = "; ".join([EXPERIMENTAL_MODE, self.command(server, text), *commands])
         return self._socket.ask(line, ends_s).strip()
 
     def command(self, server: str, text: str) -> str:

@@ -50,6 +50,11 @@ class ServerWeights:
             if server.weight != server.configured or (saved and saved.get(self._path(server.name)))
         ]
 
+    def has_note(self, name: str, deadline: float) -> bool:
+        """Whether IACE is known to have a say in a server's weight."""
+        saved = WeightNote.read(self._saved.get(self._path(name), ""))
+        return bool(self._notes.read([name], deadline).get(name) or (saved and saved.mark))
+
     def read(self, servers: Collection[Server], deadline: float) -> dict[str, Weight]:
         """The weights of these servers."""
         texts = self._notes.read([server.name for server in servers], deadline)

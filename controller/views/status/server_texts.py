@@ -42,7 +42,7 @@ Row = Mapping[str, Any]
 # These keep a server out for longer than its back-off.
 _DELAYING_RETURN = frozenset(
     {Guard.RETURN_FAILED, Guard.PROBATION_UNSAFE, Guard.HOST_TRIAL, Guard.RETURN_DEPLOYMENT, Guard.STILL_DOWN}
-    | {Guard.BACKUP_SERVES}
+    | {Guard.TAKEOVER_HIDDEN, Guard.BACKUP_SERVES}
 )
 
 
@@ -260,6 +260,7 @@ class ServerTexts:
                     "return_failed": self.guard == Guard.RETURN_FAILED,
                     "in_deployment": self.guard == Guard.RETURN_DEPLOYMENT,
                     "still_down": self.guard == Guard.STILL_DOWN,
+                    "takeover_hidden": self.guard == Guard.TAKEOVER_HIDDEN,
                     "delayed": self.guard in _DELAYING_RETURN,
                     "flapping": server.is_flapping,
                     "by_operator": server.by != POLICY,

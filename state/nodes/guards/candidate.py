@@ -244,6 +244,7 @@ class ReturnCandidate:
         is_down: whether IACE's own probe shows that it does not serve.
         awaits_probe: whether its first probe may be under way.
         may_be_deployed: whether an announced deployment may be working on it.
+        may_be_taken_over: whether an operator may have taken it out too, which its balancer would not show.
         displaces_backup: whether it would take all requests from a backup that serves users better than it did.
     """
 
@@ -266,4 +267,5 @@ class ReturnCandidate:
     is_down: bool = False
     awaits_probe: bool = False
     may_be_deployed: bool = False
+    may_be_taken_over: bool = False
     displaces_backup: bool = False

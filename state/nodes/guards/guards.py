@@ -431,6 +431,11 @@ def _is_down(candidate: ReturnCandidate) -> Objection:
     return candidate.is_down
 
 
+def _may_be_taken_over(candidate: ReturnCandidate) -> Objection:
+    """The balancer [would not show](balancers/haproxy.md#maintenance) that an operator has taken the server out too."""
+    return candidate.may_be_taken_over
+
+
 def _displaces_backup(candidate: ReturnCandidate) -> Objection:
     """A [backup](isolation.md#zones-and-backups) serves in place of its peers, and would lose all requests to it."""
     return candidate.displaces_backup
@@ -693,6 +698,7 @@ class Guard(StrEnum):
     )
     RETURN_FAILED = Row("return_failed", readmission=_has_failed_to_return)
     PROBATION_UNSAFE = Row("probation_unsafe", readmission=_could_not_end_probation)
+    TAKEOVER_HIDDEN = Row("takeover_hidden", readmission=_may_be_taken_over)
     BACKUP_SERVES = Row("backup_serves", readmission=_displaces_backup)
     HOST_TRIAL = Row("host_trial", readmission=_awaits_host_trial)
     RETURN_RATE = Row("return_rate", readmission=_exceeds_return_rate)

@@ -34,6 +34,11 @@ def is_possible(draft: Draft, part: ServicePart, evidence: Evidence, early: Earl
         return False
     if return_obstacles.displaces_backup(draft, part, node):
         return False
+    # An operator may have taken it out too. Only harm that users already suffer ends a drain then, and no maintenance.
+    if node in part.view.servers.hiding_takeover:
+        is_emergency = early.cause in (ReturnCause.OUTAGE, ReturnCause.OVERLOAD)
+        if node in part.view.servers.in_maintenance or not is_emergency:
+            return False
     if early.cause is ReturnCause.OUTAGE:
         return True
     # During a deployment, a server in maintenance waits even if its service is short of servers.

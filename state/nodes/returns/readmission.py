@@ -235,6 +235,7 @@ class Readmission:
             is_down=return_obstacles.is_down(draft, self._evidence, node),
             awaits_probe=is_probed and self._evidence.starts.awaits_probes(draft.now_s),
             may_be_deployed=return_obstacles.may_be_deployed(draft, part, node),
+            may_be_taken_over=node in view.servers.hiding_takeover and cause is not ReturnCause.NEW_SERVER,
         )
         # A restarted server needs no back-off, and neither does a server with no reason to be isolated any more.
         if cause not in (ReturnCause.CLEAN, ReturnCause.BACKOFF_OVER):

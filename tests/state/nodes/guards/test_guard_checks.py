@@ -287,6 +287,7 @@ CASES = [
     (Guard.RETURN_FAILED, readmission, {"failure": FailedAction("refused", 1, NOW_S + 1)}, {"failure": None}),
     (Guard.RETURN_DEPLOYMENT, readmission, {"may_be_deployed": True}, {"may_be_deployed": False}),
     (Guard.STILL_DOWN, readmission, {"is_down": True}, {"is_down": False}),
+    (Guard.TAKEOVER_HIDDEN, readmission, {"may_be_taken_over": True}, {"may_be_taken_over": False}),
     (Guard.BACKUP_SERVES, readmission, {"displaces_backup": True}, {"displaces_backup": False}),
     (Guard.NOT_PROBED, readmission, {"awaits_probe": True}, {"awaits_probe": False}),
     (Guard.HOST_TRIAL, readmission, {"untried_host": "10.0.0.1"}, {"untried_host": ""}),

@@ -36,6 +36,21 @@ def test_a_server_stays_out_while_its_probe_finds_it_down(probe):
         assert is_possible(now.draft, now.candidate.part, now.evidence, EarlyReturn("n0", cause)) == expected
 
 
+@pytest.mark.parametrize("in_maintenance", [frozenset(), frozenset({"n0"})])
+def test_a_server_waits_for_a_person_if_an_operators_command_would_not_show(in_maintenance):
+    """An outage or an overload ends its drain, but no maintenance."""
+    servers = {"hiding_takeover": frozenset({"n0"}), "in_maintenance": in_maintenance}
+    now = scene(probes={"n0": Readiness.ANSWERS}, servers=servers, state={"nodes": {"n0": drained(until_s=1e9)}})
+    now.readmit()
+    assert (causes_in(now.draft.events), now.draft.refusals[0].guard) == ([], Guard.TAKEOVER_HIDDEN)
+    causes = {
+        cause
+        for cause in ReturnCause
+        if is_possible(now.draft, now.candidate.part, now.evidence, EarlyReturn("n0", cause))
+    }
+    assert causes == (set() if in_maintenance else {ReturnCause.OUTAGE, ReturnCause.OVERLOAD})
+
+
 def test_a_new_controller_probes_a_server_before_it_returns():
     """The server may be as dead as before the restart."""
     now = scene()
