@@ -540,6 +540,11 @@ class BalancerKind(Section):
         del deadline_s
         raise NotApplicableError(f"IACE does not know the effect of a reload with fleet.actuator.kind = {self.kind!r}")
 
+    def forgets_drains_at_reboot(self, deadline_s: float) -> bool:
+        """Whether a reboot of this machine is known to end all drains."""
+        del deadline_s
+        return False
+
     def read_tuning(self, deadline_s: float) -> Tuning:
         """The settings by which it avoids a bad server itself; `PlantError`, or `NotApplicableError` if unknown."""
         del deadline_s

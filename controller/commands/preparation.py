@@ -12,9 +12,9 @@ from controller.commands.run import remove_report_if_refused
 
 CHECKS = (
     "permissions", "stores", "journal", "plant", "api", "tokens", "notify", "influxdb", "prometheus", "grafana",
-    "clock", "fleet.counters", "fleet.prometheus", "fleet.balancer", "fleet.log", "fleet.reload", "fleet.tuning",
-    "fleet.selectors", "fleet.signals", "fleet.servers", "fleet.services", "fleet.groups", "fleet.choice",
-    "fleet.traffic", "fleet.load", "fleet.quiet", "repair",
+    "clock", "fleet.counters", "fleet.prometheus", "fleet.balancer", "fleet.log", "fleet.reload", "fleet.reboot",
+    "fleet.tuning", "fleet.selectors", "fleet.signals", "fleet.servers", "fleet.services", "fleet.groups",
+    "fleet.choice", "fleet.traffic", "fleet.load", "fleet.quiet", "repair",
 )  # fmt: skip
 
 

@@ -151,6 +151,18 @@ class HAProxyKind(BalancerKind):
                     lines.append(f"{address}: {STATE_FILE_TRAP}")
         return "\n".join(lines)
 
+    def forgets_drains_at_reboot(self, deadline_s: float) -> bool:
+        from controller.balancers.haproxy.loaded import LoadedConfig
+        from controller.balancers.haproxy.runtime_api import StatsSocket
+
+        for address in self.sockets:
+            if not address.removeprefix("unix@").startswith("/"):
+                return False
+            lines = LoadedConfig(StatsSocket(address), self.haproxy_cfg).lines(time.monotonic() + deadline_s)
+            if lines is None or loads_state_file(lines):
+                return False
+        return True
+
     def read_tuning(self, deadline_s: float) -> Tuning:
         from controller.balancers.haproxy.runtime_api import StatsSocket
         from controller.balancers.haproxy.tuning import read_tuning

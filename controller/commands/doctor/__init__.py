@@ -18,6 +18,7 @@ from controller.config import loader as configuration
 from controller.fleet.doctor import fleet_checks
 from controller.fleet.doctor.log_check import check_log
 from controller.fleet.doctor.readings import Doctor
+from controller.fleet.doctor.reboot_check import check_reboot
 from controller.fleet.doctor.repair_check import check_repair
 from controller.loop.system_kind import system_of
 from controller.runtime.doctor_findings import CheckFailedError, NotApplicableError
@@ -132,6 +133,7 @@ CHECKS: Mapping[str, tuple[Callable[[Doctor], str], *tuple[str, ...]]] = {
     "fleet.balancer": (lambda doctor: doctor.balancer.check_access(doctor.config.plant.connect_s),),
     "fleet.log": (check_log, "fleet.balancer"),
     "fleet.reload": (lambda doctor: doctor.balancer.check_reload(doctor.config.plant.connect_s),),
+    "fleet.reboot": (check_reboot, "fleet.balancer"),
     "fleet.tuning": (fleet_checks.check_tuning,),
     "fleet.selectors": (fleet_checks.check_selectors, "fleet.prometheus"),
     "fleet.signals": (fleet_checks.check_signals, *_SURVEYED),
