@@ -64,6 +64,7 @@ class VirtualFleet(Plant):
         shared: a `SharedWork` for each fault that moves between servers.
         watched_only: servers of which too little is known to isolate one.
         not_drainable: those of them that the balancer cannot drain.
+        hiding_takeover: servers whose balancer would not show an operator's command during a drain.
         started: servers with a second in which they start, also several times; the others have always run.
         idle: groups that get no requests.
         unused: further servers that the balancer does not use.
@@ -84,6 +85,7 @@ class VirtualFleet(Plant):
         services=False,
         watched_only=(),
         not_drainable=(),
+        hiding_takeover=(),
         unused=(),
     ):
         nodes = tuple(f"s{number + 1}" for number in range(size * len(groups)))
@@ -95,6 +97,7 @@ class VirtualFleet(Plant):
         self._now_s = 1000.0
         self._watched_only = dict.fromkeys(watched_only, "too little is known of it")
         self._not_drainable = frozenset(not_drainable)
+        self._hiding_takeover = frozenset(hiding_takeover)
         self._unused = dict.fromkeys(unused, BalancerNote("a backup server", "Nothing"))
         self._idle = np.isin(groups, list(idle))[group_of]
         starts = started.items() if isinstance(started, dict) else started
@@ -182,6 +185,7 @@ class VirtualFleet(Plant):
             held,
             watched_only=self._watched_only,
             not_drainable=self._not_drainable,
+            hiding_takeover=self._hiding_takeover,
             unused=self._unused,
             restarted=frozenset(node for node, out_s in self._out.items() if out_s < started_s[node]),
         )

@@ -147,6 +147,8 @@ def _out(node: OutFields, terms: Vocabulary) -> Iterator[RenderableType]:
         yield line(f"returns {when(node, 'until')}", indent=4)
     elif node.get("flapping"):
         yield line("only an operator can readmit it, because it has failed again and again", indent=4)
+    elif "stays_out" in node:
+        yield line(f"IACE {node['stays_out']}", indent=4)
     elif terms.is_fleet:
         yield line(
             "IACE tries it again with real requests after a waiting time, and drains it again if they fail", indent=4

@@ -76,6 +76,7 @@ class OutFields(TypedDict, total=False):
     balancer_note: Annotated[NoteFields | None, "What its balancer says about it.", None]
     disposable: Annotated[bool, "Whether another server replaces it, so that it does not return.", False]
     partly_out: Annotated[bool, "True if others have taken it out, but a balancer still uses it; else absent.", False]
+    stays_out: Annotated[str, "What IACE does, if it will not try the server after its back-off; else absent."]
     repair: Annotated[RepairFields, "Its repair; absent unless one is due, under way, or has not helped."]
 
 

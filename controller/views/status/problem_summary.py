@@ -152,6 +152,8 @@ def _out_node(status: DaemonStatus, node: NodeFields) -> OutFields:
     }
     if "partly_out" in node:
         fields["partly_out"] = node["partly_out"]
+    if "stays_out" in node:
+        fields["stays_out"] = node["stays_out"]
     if "repair" in node:
         fields["repair"] = node["repair"]
     return fields

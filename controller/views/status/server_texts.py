@@ -42,7 +42,6 @@ Row = Mapping[str, Any]
 # These keep a server out for longer than its back-off.
 _DELAYING_RETURN = frozenset(
     {Guard.RETURN_FAILED, Guard.PROBATION_UNSAFE, Guard.HOST_TRIAL, Guard.RETURN_DEPLOYMENT, Guard.STILL_DOWN}
-    | {Guard.TAKEOVER_HIDDEN, Guard.BACKUP_SERVES}
 )
 
 
@@ -260,7 +259,8 @@ class ServerTexts:
                     "return_failed": self.guard == Guard.RETURN_FAILED,
                     "in_deployment": self.guard == Guard.RETURN_DEPLOYMENT,
                     "still_down": self.guard == Guard.STILL_DOWN,
-                    "takeover_hidden": self.guard == Guard.TAKEOVER_HIDDEN,
+                    "takeover_hidden": self._hides_takeover,
+                    "backup_serves": self.guard == Guard.BACKUP_SERVES,
                     "delayed": self.guard in _DELAYING_RETURN,
                     "flapping": server.is_flapping,
                     "by_operator": server.by != POLICY,
@@ -347,6 +347,15 @@ class ServerTexts:
         elif self._is_only_observed and self._is_governed:
             yield {"does": _row("bad", Kind.WATCHING)["does"]}
         yield from (*self._cases(state), _row(state))
+
+    @property
+    def stays_out(self) -> bool:
+        """Whether it is drained, and waits for a person or for its peers instead of its back-off."""
+        return self.state is ServerState.ISOLATED and (self._hides_takeover or self.guard == Guard.BACKUP_SERVES)
+
+    @property
+    def _hides_takeover(self) -> bool:
+        return self.server.by == POLICY and self.name in self.view.servers.hiding_takeover
 
     @property
     def _fails_like_peers(self) -> bool:

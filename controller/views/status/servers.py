@@ -197,6 +197,8 @@ def node_fields(texts: ServerTexts) -> NodeFields:
         fields["stage"] = {"name": stage.stage.value, "cause": stage.cause, "owner": stage.owner}
     if server.is_partly_out:
         fields["partly_out"] = True
+    if texts.stays_out:
+        fields["stays_out"] = texts.advice().does
     if texts.remaining is not None:
         fields["remaining_requests"] = account_fields(texts.remaining)
     return fields

@@ -56,6 +56,14 @@ def test_a_bad_host_is_one_report(start, is_limited):
         assert ("shop/web-1 is still in service" in text and "isolation.quorum" in text) is is_limited
 
 
+def test_no_trial_is_promised_for_a_server_that_waits_for_a_person(start):
+    """That is known from the drain on, if its balancer would hide an operator's command."""
+    fleet = start(["web-1"], hiding_takeover=["web-1"])
+    fleet.ticks(20)
+    assert "until you readmit it" in screen(fleet)
+    assert "tries it again" not in screen(fleet)
+
+
 def test_an_obstacle_is_not_called_a_mode(start):
     """The report has the balancer's own reason."""
     servers = [f"web-{number + 1}" for number in range(SIZE)]
