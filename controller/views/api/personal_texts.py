@@ -16,6 +16,7 @@ from state.journal.journal import Journal
 from state.journal.records import EXPIRY, OTHERS, POLICY, TRIAL
 from state.machine.event import Event, EventKind
 from state.nodes.actions.start_pauses import CHECKER
+from state.operator_commands import accepted_findings
 
 HIDDEN = "(hidden)"
 _NO_PERSONS = frozenset({POLICY, EXPIRY, TRIAL, OTHERS, CHECKER, "SIGHUP", "a restart"})
@@ -34,7 +35,10 @@ _ROUTE = re.compile(r"(?:(?<=\bfor )(?:[A-Z]+ )?|(?<=\bon )[A-Z]+ )/\S*?(?=[,;:.
 _ABOUT_LEDGER = (
     by_name()["IaceLedgerDamaged"].sentence.partition("{")[0],
     by_name()["IaceClusterCheckFailed"].sentence.format(subject="plant.replication", what=""),
+    by_name()["IaceClusterCheckFailed"].sentence.format(subject="plant.audit", what=""),
+    accepted_findings(""),
 )
+_CHECKS_OF_ACCOUNTS = ("ledger.balances", "ledger.entries")  # the reason why they have no result may name some
 _LEDGER_FINDING = re.compile(f"({'|'.join(map(re.escape, _ABOUT_LEDGER))}).+", re.IGNORECASE | re.DOTALL)
 _WORD = re.compile(r"\w+")
 _BEFORE_NAME = re.compile(r"(?<![\w/-])")
@@ -102,6 +106,8 @@ class PersonalTexts:
         if isinstance(value, Mapping):
             if field == "recent_requests":
                 value = {**value, "routes": [], "examples": []}
+            elif field == "unchecked" and value["check"] in _CHECKS_OF_ACCOUNTS:
+                value = {**value, "reason": HIDDEN}
             elif value.get("kind") == EventKind.SNAPSHOT:  # it also has commands that are no longer in the journal
                 value = {**value, "data": {}}
             return {name: self.hidden_in(member, name) for name, member in value.items()}

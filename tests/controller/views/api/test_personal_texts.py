@@ -9,6 +9,7 @@ from governed_fleet import GoverningFleet
 
 from controller import cli
 from controller.cluster.ledger.replicas import REPLICATION
+from controller.cluster.phases.monitoring import AUDIT
 from controller.config.settings import ApiSettings
 from controller.runtime.leadership import plant_lease
 from controller.views.alerting.alerts import by_name
@@ -21,6 +22,7 @@ from metrics.errors import StoreFailedError
 from state import action
 from state.exit_codes import ExitCode
 from state.journal.journal import Journal
+from state.operator_commands import accepted_findings
 from testbed.real.governing import Governing
 
 PERSONAL = ("zoltana", "quillon", "xyzzy", "plugh", "wombat")
@@ -106,10 +108,19 @@ def test_no_route_has_the_findings_in_a_ledger_without_a_token(tmp_path, fault):
     assert 'iace_status{alert="iaceledgerdamaged"' in anonymous["/metrics"]
 
 
-def test_an_outdated_balance_is_hidden_too():
-    """It is no damage, but its text names the account."""
-    sentence = by_name()["IaceClusterCheckFailed"].sentence.format(subject=REPLICATION, what="a balance of acme")
-    assert PersonalTexts().hidden_in(sentence).endswith(f"{REPLICATION}: {HIDDEN}")
+@pytest.mark.parametrize(
+    "answer",
+    [
+        by_name()["IaceClusterCheckFailed"].sentence.format(subject=REPLICATION, what="a balance of acme"),
+        by_name()["IaceClusterCheckFailed"].sentence.format(subject=AUDIT, what="IACE does not judge acme"),
+        accepted_findings("the account acme holds 5 tokens"),
+        {"unchecked": [{"check": "ledger.balances", "reason": "acme holds 5 tokens"}]},
+    ],
+)
+def test_other_texts_with_accounts_are_hidden_too(answer):
+    """They are no damage, or not any more."""
+    hidden = json.dumps(PersonalTexts().hidden_in(answer))
+    assert ("acme" in hidden, HIDDEN in hidden) == (False, True)
 
 
 @pytest.mark.parametrize("governed", ["fleet"], indirect=True)
