@@ -8,7 +8,9 @@ from contextlib import suppress
 from controller.commands import parser as cli
 from controller.commands.client import FINDING, show
 from controller.commands.controls import post
-from metrics.errors import ConfigInvalidError, NotLeaderError
+from controller.runtime.data_dir import AUDITS
+from controller.runtime.operating_system import IS_POSIX
+from metrics.errors import ConfigInvalidError, NotLeaderError, NotPermittedError
 
 
 def add_commands(commands: cli.Commands) -> None:
@@ -50,6 +52,8 @@ def _accept_stored(options: argparse.Namespace, plants: list[str]) -> int:
     from controller.runtime.endpoint import parse_endpoint
     from state.operator_commands import NO_FINDINGS, accepted_findings
 
+    if IS_POSIX and (options.data_dir / AUDITS).stat().st_uid != os.geteuid():
+        raise NotPermittedError(f"the owner of {options.data_dir} could not read what you write: run this as that user")
     config = load(options.config)
     if url := options.url or (config.plant.url if config.plant.kind == "http" else None):
         plants = [parse_endpoint(url).name]
@@ -63,10 +67,15 @@ def _accept_stored(options: argparse.Namespace, plants: list[str]) -> int:
     for store in damaged:
         auditor = auditors[store]
         findings = summary_of(auditor.acceptable())
-        auditor.accept(
-            Acceptance(getpass.getuser(), options.reason, SystemClock().wall(), findings, is_journaled=False)
-        )
+        auditor.accept(Acceptance(_user(), options.reason, SystemClock().wall(), findings, is_journaled=False))
         store.save(auditor.stored())
         text = accepted_findings(findings)
     show(options, {"text": text, "repeated": False, "seq": None, "hash": None}, "tables.printable", text)
     return 0 if damaged else FINDING
+
+
+def _user() -> str:
+    try:
+        return getpass.getuser()
+    except OSError:  # as in many containers
+        return "an unnamed user"

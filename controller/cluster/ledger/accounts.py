@@ -241,7 +241,7 @@ class AccountAudit:
         self._snapshots.accept(self.book)
         self.book.accept_differences()
         self._sums.accept_differences()
-        if self.unjudged and not self.has_static_wallets:
+        if self.unjudged:
             keys = {*self.unjudged, *self.book.accounts, *self._reported}
             for key in keys:
                 if not self._is_judged(key):

@@ -88,6 +88,7 @@ class ChainHistory:
         self._recheck = self._new_audit()
         self._pass_end: int | None = None  # None between two passes
         self._is_pass_clean = False
+        self._is_from_genesis = False  # whether the audit of the new blocks reads all others first
         self._is_tip_clean = False  # by the latest audit of the new blocks
         self._unaudited_height = 0  # of the latest block that was left out; 0 once a pass has reached it
         self._pruned_height = 0  # of the latest block that was seen without its body
@@ -219,6 +220,7 @@ class ChainHistory:
 
     def _audit_to_tip(self, plant: Plant, state: LedgerState, audit: ChainAudit) -> Iterator[None]:
         is_new = audit.blocks == 0
+        self._is_from_genesis = is_new and not self._newest_first
         height_before = self.height
         # Until genesis names its accounts, they are the nodes. Later lists of nodes may have others.
         self._accounts.columns = self._accounts.columns or list(state.node_tips)
@@ -230,6 +232,8 @@ class ChainHistory:
                 if newest_height > (height_before or 0):  # a repeated phase skips blocks that rounds have audited
                     self._unaudited_height = newest_height
         yield from self._audit_new_blocks(plant, state, audit, state.tip.height)
+        if self._is_from_genesis:  # a run has read what a daemon had left for later
+            self._unaudited_height = 0
         self._compare_tip(plant, state, audit)
         self.fork = self._replicas.check_forks(plant, state)
         if self.fork.status is CheckStatus.FAILED:
@@ -361,7 +365,8 @@ class ChainHistory:
         for height, digest, entry, supply in entries:
             if is_new or height in hashes:
                 hashes[height] = digest
-            if is_new:
+            # The accounts that a run takes over from a daemon may lack the older blocks.
+            if is_new and (height > self._accounts.book.height or not self._is_from_genesis):
                 self._accounts.add(height, entry, supply)
             else:
                 self._accounts.add_old(height, entry)

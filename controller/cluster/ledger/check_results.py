@@ -110,6 +110,8 @@ def _list_results(history: ListHistory, accounts: AccountAudit) -> list[CheckRes
     for name, claim in claims.items():
         if name == ENTRIES and (problems := unreadable(history)):
             checks.append(CheckResult(name, CheckStatus.INCONCLUSIVE, problems))
+        elif name == history.check and history.contradiction is not None:  # a run waits for its verdict
+            checks.append(CheckResult(name, CheckStatus.INCONCLUSIVE, history.contradiction.text, required=False))
         elif not accounts.has_entries:
             checks.append(CheckResult(name, CheckStatus.INCONCLUSIVE, NO_ENTRIES, required=False))
         elif name == EMISSION and not accounts.transactions.limits_mints:

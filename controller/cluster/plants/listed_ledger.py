@@ -13,6 +13,7 @@ from controller.cluster.plants.client import Client, PrunedError
 from controller.runtime.ledger_values import MAIN_ASSET, EntryPage, ListedEntry, Posting
 from controller.runtime.plant import LedgerState, LedgerTip
 
+_COMMIT_FIELDS = ("sender", "receiver", "amount", "token", "token_type")
 _ACCOUNT_FIELDS = ("sender", "receiver", "account")
 
 
@@ -92,15 +93,13 @@ def _read_commit(commit: object) -> ListedEntry:
     """The entry for a commit of QECS v1.5, which has the request as it came, and charges none of its fee."""
     request = commit.get("tx_data") if isinstance(commit, Mapping) else None
     if not isinstance(request, Mapping):
-        return read_entry(request)
-    # The server ignores all other fields, so a client must not get a payment past the audit by a `status` of its own.
-    values = {
-        name: request[name] for name in ("sender", "receiver", "amount", "token", "token_type") if name in request
-    }
-    if "recipient" in request:
-        values["receiver"] = request["recipient"]
+        return read_entry(None)
+    # Its client has written it. The server ignores all other fields, and mints nothing for a sender of null.
+    fields = {**request, "receiver": request.get("recipient", request.get("receiver"))}
+    values = {name: fields[name] for name in _COMMIT_FIELDS if fields.get(name) is not None}
     entry = read_entry({**values, "id": str(request.get("id"))})
-    return entry if request.get("id") is not None else entry._replace(id=None)
+    # No wallet shows what an unreadable commit has moved, so it must not shield its accounts.
+    return entry._replace(id=None if request.get("id") is None else entry.id, awaited=())
 
 
 def _postings(transaction: contract.ListedTransaction) -> tuple[Posting, ...]:

@@ -185,6 +185,8 @@ def test_commits_that_reach_no_wallet_are_audited(module_server, tmp_path):
     server.commit(sender="new", receiver="USER_ALPHA", amount=400)
     code, causes = audit(server, tmp_path)
     assert (code, "taken on trust: the wallets as opening balances" in causes) == (0, True)
+    server.commit(id="minted", sender=None, recipient="SYSTEM_A", amount=1000)
+    assert audit(server, tmp_path)[0] == 61
     server.commit(id="t2", sender="SYSTEM_A", recipient="thief", amount=1, status="REJECTED")
     server.commit(id="t1", sender="USER_ALPHA", recipient="thief", amount=1)
     code, causes = audit(server, tmp_path)

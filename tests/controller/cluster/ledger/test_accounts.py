@@ -294,3 +294,13 @@ def test_bodies_are_rechecked_while_the_pass_is_still_among_bare_headers():
     audited = Audited(earlier_ticks=1000, pruning=Pruning.BODIES, kept_ticks=100)
     audited.ledger._entries[-20]["body"]["entry"] += " "
     assert audited.rounds(3).keys() == {"ledger.roots"}
+
+
+def test_a_run_audits_the_accounts_that_a_daemon_has_left_for_later(monkeypatch):
+    """It takes over the daemon's audit, which has only the newest blocks."""
+    monkeypatch.setattr(history_reader, "PAGE_BLOCKS", 5)
+    audited = Audited(newest_first=True, earlier_ticks=100, theft=Theft.OVERDRAFT, theft_tick=-90)
+    assert audited.auditor.damage == {}
+    audited.restart()
+    list(audited.auditor.audit_all(audited.plant, 0.0))
+    assert (audited.auditor.damage.keys(), len(audited.auditor.unaudited)) == ({"ledger.overdraft"}, 0)
