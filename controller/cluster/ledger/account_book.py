@@ -3,7 +3,7 @@
 A reported balance has no height, and may come from a replica that is behind the history or ahead of it. So it agrees if
 the account has held it recently, or holds it within the next `CONFIRM_S` seconds.
 
-If the start of the history is unknown, so is an account's *opening* balance. The book then keeps every opening that
+If the start of the history is unknown, so is an account's opening balance. The book then keeps every opening that
 explains all reported balances so far, and has a contradiction once none is left.
 
 All amounts are in the units of `amounts.py`.
@@ -13,11 +13,12 @@ import math
 from bisect import bisect_left
 from collections import defaultdict, deque
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field, fields, replace
 from operator import attrgetter
 from typing import Any, NamedTuple
 
-from controller.cluster.ledger.amounts import FLOAT_STEPS, UNLIMITED, is_rounded, printed
+from controller.cluster.ledger.amounts import UNLIMITED, is_rounded, printed
+from controller.cluster.ledger.readings import Account, Moment, OpeningSearch, Reading
 from controller.cluster.ledger.trail import Trail
 
 CONFIRM_S = 30.0  # for which a balance may be ahead of the history
@@ -30,27 +31,6 @@ PAST_CHANGES = 20_000  # by which a balance may be behind the history
 STORED_CHANGES = 2000
 
 
-class Moment(NamedTuple):
-    """When balances are compared."""
-
-    now_s: float
-    tip_height: int  # as the ledger reports it
-    overdue_height: int  # every replica should have this block by now
-    start_height: int = -1  # the tip when this process began; a run waits until the balances have got there
-
-
-@dataclass(slots=True)
-class Reading:
-    """A reported balance that is not judged yet."""
-
-    balance: int
-    moment: Moment
-    height: int  # of the history at that moment
-    oldest_height: int  # of the earliest change that the balance may lack
-    needed_height: int  # the history must get here before it can contradict the balance
-    is_rounded: bool = False  # whether it may be a binary float
-
-
 @dataclass(slots=True)
 class Doubt:
     """The readings of one account that are not judged yet, and the changes that may explain them."""
@@ -59,17 +39,12 @@ class Doubt:
     readings: list[Reading] = field(default_factory=list)
 
 
-@dataclass(slots=True)
-class Account:
-    """What the history says of one account."""
+class Explanation(NamedTuple):
+    """What an account would be like if a balance that contradicts it were right; the fields are those of `Account`."""
 
-    openings: Sequence[int] | None  # the possible ones, ascending; None if nothing is known
-    net: int = 0  # the sum of its changes
-    lowest: int = 0  # of `net` after a payment
-    lowest_payment: tuple[int, str, int] | None = None  # the height, transaction and amount of that payment
-    changes: int = 0  # since a balance last agreed; a ledger that computes with floats rounds at each
-    highest: int = 0  # of `net`
-    slack: int = 0  # by which the openings may be off, if they were learned while commits were in flight
+    openings: list[int] | None = None
+    slack: int = 0
+    slack_step: int = 0
 
 
 class Overdraft(NamedTuple):
@@ -125,10 +100,10 @@ class AccountBook:
         self._is_list = is_list
         self._credit_limit = credit_limit
         self._has_reordered = False  # whether a balance has ever been explained only by commits in flight
-        self._explanations: dict[str, list[int]] = {}  # the openings that would fit the accounts in `differences`
+        self._explanations: dict[str, Explanation] = {}  # of the accounts in `differences`
         self._unverifiable: set[str] = set()  # those among them whose openings are lost, so that no repair can show
         self._agreements: dict[str, int] = {}  # in a row; 0 after a contradiction
-        # Of the accounts with a slack: the chance that their opening is wrong, and the balance that has last agreed.
+        # Of the accounts with a slack: the chance that their openings are wrong, and the balance that has last agreed.
         self._unconfirmed: dict[str, tuple[float, int]] = {}
         self._behind_since_s: dict[str, float] = {}  # of the accounts whose balances lack entries before the start
         # The first listing of all accounts is one reading, as a `Doubt` for each would double the memory.
@@ -151,6 +126,11 @@ class AccountBook:
         """Whether a difference is about to end, because the latest balances agree."""
         return any(self._agreements.get(name) for name in self.differences)
 
+    def is_learning(self) -> bool:
+        """Whether an account still has a slack, within which a theft would go unnoticed."""
+        accounts = map(self.accounts.get, self.moved.union(self._unconfirmed))
+        return any(account is not None and account.slack for account in accounts)
+
     def in_doubt(self) -> set[str]:
         """The accounts whose reported balances have not agreed yet."""
         return {*self.doubts, *self.differences, *self._behind_since_s}
@@ -167,14 +147,14 @@ class AccountBook:
         is_exact = account.openings is not None and len(expected) == 1
         return _difference(balance, balance - nearest, is_exact=is_exact) if balance != nearest else ""
 
-    def held_until(self, name: str, balance: int) -> float | None:
+    def held_until(self, name: str, balance: int, moment: Moment) -> float | None:
         """The height of the entry that has last ended this balance, infinite if it stands; None if that is unknown."""
         account = self.accounts.get(name)
         if account is None or account.openings is None or len(account.openings) > 1 or account.slack:
             return None
         trail = Trail(self._recent_changes({name})[name], account.net)
-        rounding = self._rounding(account, balance, len(trail.nets))
-        return max(self._fitting(account.openings, balance, trail, rounding).values(), default=None)
+        reading = replace(self._reading(balance, moment), is_rounded=self._is_list)
+        return max(self._explain(name, reading, trail).values(), default=None)
 
     def open(self, name: str, balance: int) -> None:
         """Learn what an account has held before the first entry."""
@@ -216,7 +196,8 @@ class AccountBook:
         """Take the balances that contradict the history as right. Any further change is a new contradiction."""
         for name in self.differences.keys() - self._unverifiable:
             self.relearn(name)
-            self.accounts[name].openings = self._explanations.get(name)
+            account = self.accounts[name]
+            account.openings, account.slack, account.slack_step = self._explanations.get(name, Explanation())
             self._agreements.pop(name, None)
         self.differences = {}
         self._explanations.clear()
@@ -246,7 +227,7 @@ class AccountBook:
             elif not net:
                 self._drop_if_blank(name, account)
 
-    def compare_first(self, balances: Mapping[str, int], moment: Moment) -> None:
+    def compare_first(self, balances: Mapping[str, int], moment: Moment, is_judged: Callable[[str], bool]) -> None:
         """Take in the first listing of all accounts, unless the book has one. An account that it lacks was empty."""
         if self.is_complete or self._first_reading is not None:
             return
@@ -256,7 +237,7 @@ class AccountBook:
             account = self.accounts.get(name)
             balance = balances.get(name, 0)
             is_unknown = account is None or (account.openings is None and balance >= account.net)
-            if is_unknown and balance >= 0 and name not in active and name not in self.doubts:
+            if is_unknown and balance >= 0 and name not in active and name not in self.doubts and is_judged(name):
                 self._first_balances[name] = balance
         for name in active.union(balances).difference(self._first_balances):
             self._account(name)
@@ -295,6 +276,8 @@ class AccountBook:
             if is_new and account.openings is not None and not self._explain(name, reading, trails[name]):
                 has_news = True
                 self._behind_since_s.pop(name, None)
+            for earlier in readings:
+                earlier.is_at_rest &= earlier.balance == balance
             readings.append(reading)
         self._wait_for_history(moment, has_news=has_news)
         for name, trail in trails.items():
@@ -305,7 +288,7 @@ class AccountBook:
 
     def as_plain(self) -> dict[str, Any]:
         """The book as JSON values, without the balances that are not judged yet."""
-        stored_fields = attrgetter("openings", "net", "lowest", "lowest_payment", "changes", "highest", "slack")
+        stored_fields = attrgetter(*(attribute.name for attribute in fields(Account)))
         return {
             "is_complete": self.is_complete,
             "height": self.height,
@@ -327,11 +310,11 @@ class AccountBook:
         self.trusted = values.get("trusted", 0)
         self._has_reordered = values.get("has_reordered", False)
         self.differences = values["differences"]
-        self._explanations = values.get("explanations", {})
+        self._explanations = {name: Explanation(*parts) for name, parts in values.get("explanations", {}).items()}
         self._unverifiable = set(values.get("unverifiable", ()))
         self.accounts = values.pop("accounts")
-        for name, fields in self.accounts.items():
-            self.accounts[name] = Account(*fields)
+        for name, stored_fields in self.accounts.items():
+            self.accounts[name] = Account(*stored_fields)
         self.past.extend(map(tuple, values["past"]))
 
     def _account(self, name: str) -> Account:
@@ -374,7 +357,8 @@ class AccountBook:
         while self._first_balances:
             name, balance = self._first_balances.popitem()
             account = self._account(name)
-            self.open(name, balance - account.net - self.unassigned if account.net or self.unassigned else balance)
+            gained = account.net + self.unassigned
+            self.open(name, balance - gained if gained else balance)  # the same object saves memory
             account.changes = 0
             self.moved.discard(name)
             self.trusted += 1
@@ -416,9 +400,9 @@ class AccountBook:
             fitting = self._explain(name, reading, trail) if is_due or is_opening_known else {}
             recent = {opening: height for opening, height in fitting.items() if height > reading.moment.overdue_height}
             if recent:
-                self._learn(name, recent, trail, doubt.readings[index:])
-                if account.slack and len(recent) == 1:
-                    self._confirm_opening(name, reading.balance, trail)
+                self._learn(name, recent, trail, reading)
+                if account.slack:
+                    self._confirm_openings(name, reading.balance, trail)
                 self._agree(name, account, reading.moment, max(recent.values()))
             elif fitting and is_due and not account.slack and self._explain(name, doubt.readings[-1], trail):
                 # Otherwise it may be a new balance that happens to equal an old one.
@@ -444,45 +428,40 @@ class AccountBook:
         fitting = self._explain(name, latest, trail)
         if any(height > latest.moment.overdue_height or not account.slack for height in fitting.values()):
             return False
-        held_until = {first.balance - net - self.unassigned: height for net, height in trail.held_until.items()}
-        openings = [opening for opening, height in held_until.items() if height > first.moment.overdue_height]
-        if any(self._may_be_in_flight(account, reading, trail) for reading in (first, latest)):
+        search = OpeningSearch(account, trail, self.unassigned)
+        conceivable = search.conceivable(first)
+        openings = [opening for opening, height in conceivable.items() if height > first.moment.overdue_height]
+        if self._is_list and any(map(search.may_be_in_flight, (first, latest))):
             if account.slack:  # it is the earlier balance that may have had commits in flight
                 self._has_reordered = True
                 account.openings = None
-                self._learn(name, openings, trail, readings)
+                self._learn(name, openings, trail, first)
                 return True
-            if not _is_at_rest(readings):
-                openings = self._lasting_opening(account, openings, trail, readings, moment)
+            if not first.is_at_rest:
+                openings = self._lasting_opening(search, openings, readings, moment)
         if not openings:
             return False
         self._agreements[name] = 0
-        self._explanations[name] = sorted(openings)
+        slack = trail.in_flight_max() if self._is_list and not first.is_at_rest and len(openings) > 1 else 0
+        self._explanations[name] = Explanation(sorted(openings), slack, trail.step())
         text = self.describe(name, latest.balance)
         if len(openings) == 1 and account.openings is not None and len(account.openings) == 1:
             text = _difference(first.balance, openings[0] - account.openings[0], is_exact=True)
         self.differences.setdefault(name, text)
         return True
 
-    def _may_be_in_flight(self, account: Account, reading: Reading, trail: Trail) -> bool:
-        """Whether another order of the latest commits would explain a reading."""
-        if not self._is_list or not account.openings:
-            return False
-        targets = [reading.balance - opening for opening in reversed(account.openings)]
-        return trail.can_reach(targets, account.slack + self._allowance(account, reading, trail))
-
     def _lasting_opening(
-        self, account: Account, openings: list[int], trail: Trail, readings: Sequence[Reading], moment: Moment
+        self, search: OpeningSearch, openings: list[int], readings: Sequence[Reading], moment: Moment
     ) -> list[int]:
         """The opening that explains these readings beyond chance, if there is one.
 
         Commits in flight move each balance by another amount, and a theft moves all by the same.
         """
-        chance = trail.density() + (trail.collision_chance() if self._has_reordered else 0.0)
+        chance = search.trail.density() + (search.trail.collision_chance() if self._has_reordered else 0.0)
         candidates = len(openings)
         balances = [readings[0].balance]
         for reading in readings[1:]:
-            if fitting := self._fitting(openings, reading.balance, trail, self._allowance(account, reading, trail)):
+            if fitting := search.fitting(openings, reading):
                 openings = list(fitting)
                 balances.append(reading.balance)
             elif self._is_due(reading, moment):  # the others may be ahead of the history
@@ -493,49 +472,20 @@ class AccountBook:
         return openings if is_proven and len(balances) >= READINGS_REQUIRED else []
 
     def _explain(self, name: str, reading: Reading, trail: Trail) -> dict[int, float]:
-        """The account's openings that explain a reading, each with the height until which it then held that balance."""
         account = self.accounts[name]
-        allowance = self._allowance(account, reading, trail)
-        if account.openings is not None:
-            return self._fitting(account.openings, reading.balance, trail, allowance)
-        lowest = -self._credit_limit(name) - allowance - self.unassigned
-        openings = {reading.balance - net - self.unassigned: height for net, height in trail.held_until.items()}
-        return {opening: height for opening, height in openings.items() if opening >= lowest}
+        credit_limit = self._credit_limit(name) if account.openings is None else 0
+        return OpeningSearch(account, trail, self.unassigned).explaining(reading, credit_limit)
 
-    def _fitting(self, openings: Iterable[int], balance: int, trail: Trail, rounding: int) -> dict[int, float]:
-        nets = trail.nets
-        fitting = {}
-        for opening in openings:
-            expected = balance - opening
-            # An opening that was learned may be too low by the unassigned tokens as well.
-            first = bisect_left(nets, expected - rounding - 2 * self.unassigned)
-            matches = nets[first : bisect_left(nets, expected + rounding + 1)]
-            if matches:
-                net = max(matches, key=trail.held_until.__getitem__)
-                # Rounding errors become part of the opening, so that the allowance for them does not grow with age.
-                fitting[opening if self.unassigned else balance - net] = trail.held_until[net]
-        return fitting
-
-    def _allowance(self, account: Account, reading: Reading, trail: Trail) -> int:
-        return self._rounding(account, reading.balance, len(trail.nets)) if reading.is_rounded else 0
-
-    def _rounding(self, account: Account, balance: int, earlier_changes: int) -> int:
-        """How far floats can have moved a balance. The one that last agreed may have lacked the `earlier_changes`."""
-        if not self._is_list:
-            return 0
-        opening = account.openings[-1] if account.openings else abs(balance) - account.lowest
-        largest = abs(opening) + max(account.highest, -account.lowest) + abs(balance)
-        return 1 + (account.changes + earlier_changes + 1) * largest // FLOAT_STEPS
-
-    def _learn(self, name: str, openings: Iterable[int], trail: Trail, readings: Sequence[Reading]) -> None:
-        """Keep the openings that explain the first of these readings."""
+    def _learn(self, name: str, openings: Iterable[int], trail: Trail, reading: Reading) -> None:
+        """Keep the openings that explain a reading."""
         account = self.accounts[name]
         was_uncertain = account.openings is None or len(account.openings) > 1
         if account.openings is None:
             self.trusted += not account.slack
             self._unconfirmed.pop(name, None)
         if was_uncertain and self._is_list:
-            if not _is_at_rest(readings):
+            if not reading.is_at_rest:
+                account.slack_step = math.gcd(account.slack_step if account.slack else 0, trail.step())
                 account.slack = max(account.slack, trail.in_flight_max())
             elif account.openings is None:
                 account.slack = 0
@@ -543,8 +493,8 @@ class AccountBook:
         if was_uncertain:
             self._check_cover(name, account)
 
-    def _confirm_opening(self, name: str, balance: int, trail: Trail) -> None:
-        """End the slack of an account once so many balances have fitted its opening that chance cannot explain it."""
+    def _confirm_openings(self, name: str, balance: int, trail: Trail) -> None:
+        """End the slack of an account once so many balances have fitted its openings that chance cannot explain it."""
         account = self.accounts[name]
         chance, previous = self._unconfirmed.get(name, (1.0, balance))
         chance_min = COINCIDENCE_MAX ** (1 / READINGS_REQUIRED)
@@ -553,8 +503,10 @@ class AccountBook:
         elif balance != previous:
             chance *= min(max(trail.density() + trail.collision_chance(), chance_min), 1.0)
         self._unconfirmed[name] = (chance, balance)
-        if chance < 2 * COINCIDENCE_MAX and account.openings:
-            self.open(name, account.openings[0])
+        if chance < 2 * COINCIDENCE_MAX:
+            account.slack = 0
+            del self._unconfirmed[name]
+            self._check_cover(name, account)
 
     def _agree(self, name: str, account: Account, moment: Moment, held_until: float) -> None:
         """Note that a reported balance is one that the account has held until this height."""
@@ -581,15 +533,11 @@ class AccountBook:
         if account.openings is None or account.lowest_payment is None:
             return
         missing = -(account.openings[-1] + account.lowest + 2 * self.unassigned + account.slack)
-        if missing > 0 and missing - self._credit_limit(name) > self._rounding(account, 0, len(self.past)):
+        rounding = account.rounding(0, len(self.past)) if self._is_list and missing > 0 else 0
+        if missing > 0 and missing - self._credit_limit(name) > rounding:
             self.overdrafts.append(Overdraft(name, *account.lowest_payment, missing))
             account.lowest_payment = None
             account.lowest = -account.openings[-1]  # the next overdraft counts, even if it is smaller
-
-
-def _is_at_rest(readings: Sequence[Reading]) -> bool:
-    """Whether the balance has stayed the same since the first of these, which is due. No commit takes that long."""
-    return all(reading.balance == readings[0].balance for reading in readings)
 
 
 def _difference(balance: int, excess: int, *, is_exact: bool) -> str:

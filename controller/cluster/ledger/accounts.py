@@ -5,9 +5,10 @@ from contextlib import suppress
 from itertools import islice
 from typing import Any
 
-from controller.cluster.ledger.account_book import AccountBook, Moment
+from controller.cluster.ledger.account_book import AccountBook
 from controller.cluster.ledger.amounts import UNIT, account_named, units
 from controller.cluster.ledger.chain_audit import FINDINGS_MAX, Entry, Transfer
+from controller.cluster.ledger.readings import Moment
 from controller.cluster.ledger.snapshots import SnapshotCheck
 from controller.cluster.ledger.transaction_rules import OVERDRAFT, REPEATS, SUPPLY, TransactionRules
 from controller.config.ledger_settings import LedgerSettings
@@ -105,9 +106,9 @@ class AccountAudit:
         """When the oldest balance that is not judged yet was reported; infinite without one."""
         return min(book.waits_since_s() for book in self._books())
 
-    def is_recovering(self) -> bool:
-        """Whether a finding is about to end, because the latest balances agree."""
-        return any(book.is_recovering() for book in self._books())
+    def is_settling(self) -> bool:
+        """Whether the next balances may end a finding, or make the first ones exact."""
+        return self.book.is_learning() or any(book.is_recovering() for book in self._books())
 
     def unexplained(self) -> str:
         """Name the accounts whose latest balances the history does not give; "" without any."""
@@ -372,7 +373,7 @@ class AccountAudit:
         replaced = self._replaced
         self._replaced = {}
         self.compared = len(reported)
-        book.compare_first(reported, moment)
+        book.compare_first(reported, moment, self._is_judged)
         names = book.unsettled().union(*((reported, book.accounts) if replaced is None else (replaced,)))
         if self.unjudged:
             for name in [name for name in names if not self._is_judged(name)]:

@@ -14,11 +14,12 @@ from concurrent.futures import wait
 from typing import Any, NamedTuple
 
 from controller.cluster.ledger import check_results
-from controller.cluster.ledger.account_book import CONFIRM_S, Moment
+from controller.cluster.ledger.account_book import CONFIRM_S
 from controller.cluster.ledger.accounts import AccountAudit
 from controller.cluster.ledger.chain_history import ChainHistory, merged
 from controller.cluster.ledger.history_reader import Contradiction
 from controller.cluster.ledger.list_history import ListHistory
+from controller.cluster.ledger.readings import Moment
 from controller.cluster.ledger.replicas import BEHIND_S, Replicas
 from controller.config.ledger_settings import LedgerSettings
 from controller.runtime.plant import LedgerState, Plant
@@ -148,9 +149,9 @@ class LedgerAuditor:
         since_s = math.inf if self._loss or self._contradicted_s is None else self._contradicted_s
         return min(since_s, math.inf if self._loss else self._accounts.waits_since_s())
 
-    def is_recovering(self) -> bool:
-        """Whether a finding is about to end, because the latest balances agree."""
-        return self._accounts.is_recovering()
+    def is_settling(self) -> bool:
+        """Whether the next balances may end a finding, or make the first ones exact."""
+        return not self._loss and self._accounts.is_settling()
 
     def lag(self, now_s: float, out_of_service: Collection[str] = ()) -> list[CheckResult]:
         """The check whether nodes or answers stay far behind; none before the first audit."""

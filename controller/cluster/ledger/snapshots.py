@@ -10,8 +10,9 @@ from collections.abc import Iterable, Mapping
 from typing import Any, NamedTuple
 from zlib import crc32
 
-from controller.cluster.ledger.account_book import CONFIRM_S, AccountBook, Moment
+from controller.cluster.ledger.account_book import CONFIRM_S, AccountBook
 from controller.cluster.ledger.amounts import UNIT, account_named, is_rounded, printed
+from controller.cluster.ledger.readings import Moment
 
 _SUM = "weighted sum"
 _ACCOUNTS_NAMED = 3
@@ -99,7 +100,7 @@ class SnapshotCheck:
             # One answer can mislead: a thief who then pays as much looks like the receiver of that payment.
             for index, snapshot in enumerate(self._snapshots):
                 self._suggested[_nearest_moment(book, self._balances_at(index, balances), snapshot.height)] += 1
-        self._settle_openings(book, self._balances_at(0, balances))  # the latest may always be ahead of the history
+        self._settle_openings(book, self._balances_at(0, balances), moment)  # the latest may be ahead of the history
 
     def as_plain(self) -> dict[str, Any]:
         """The check as JSON values."""
@@ -116,11 +117,11 @@ class SnapshotCheck:
         later = [snapshot.replaced for snapshot in list(self._snapshots)[index + 1 :]]
         return ChainMap(*later, latest)  # type: ignore[arg-type] # it is only read
 
-    def _settle_openings(self, book: AccountBook, balances: Mapping[str, int]) -> None:
+    def _settle_openings(self, book: AccountBook, balances: Mapping[str, int], moment: Moment) -> None:
         """Give the accounts with several possible openings the one that the oldest snapshot proves."""
         accounts = ((name, book.accounts.get(name)) for name in book.moved)
         nets = {name: account.net for name, account in accounts if account and len(account.openings or ()) > 1}
-        end_height = self.sums.held_until(_SUM, self._snapshots[0].weighted_sum) if nets else None
+        end_height = self.sums.held_until(_SUM, self._snapshots[0].weighted_sum, moment) if nets else None
         if end_height is None or (book.past and end_height <= book.past[0][0]):
             return
         if sum(height == end_height for height, _, _ in self.sums.past) > 1:  # late entries share a height

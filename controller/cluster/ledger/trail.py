@@ -61,9 +61,13 @@ class Trail:
                 return True
         return False
 
+    def step(self) -> int:
+        """The greatest common divisor of the changes; 0 without any."""
+        return math.gcd(*self._amounts())
+
     def density(self) -> float:
         """The chance that a wrong balance within the range of the trail equals one of its values."""
-        step = math.gcd(*self._amounts())
+        step = self.step()
         return len(self.nets) / ((self.nets[-1] - self.nets[0]) // step + 1) if step else 1.0
 
     def collision_chance(self) -> float:

@@ -148,10 +148,10 @@ def is_audited(session: Session, auditor: LedgerAuditor) -> bool:
 
 
 def awaiting_balances(session: Session, auditor: LedgerAuditor) -> Iterator[None]:
-    """Yield while a doubt from before now is open, or a finding is about to end. After that, a doubt is a result."""
+    """Yield while a doubt from before now is open, or the audit is settling. After that, a doubt is a result."""
     started_s = session.loop.now_s
     while session.loop.now_s - started_s < BEHIND_S:
-        if auditor.waits_since_s() > started_s and not auditor.is_recovering():
+        if auditor.waits_since_s() > started_s and not auditor.is_settling():
             return
         yield
 

@@ -1,10 +1,13 @@
 """A server with the routes of QECS v1.5 has its ledger audited, by runs that continue each other, and by the daemon."""
 
 import json
+import os
+import sys
 
 import pytest
 
 from controller.cli import main
+from controller.cluster.plants.wallet_reader import BALANCES_MAX
 from controller.runtime.leadership import plant_lease
 from state.action import AcceptLedger
 from state.exit_codes import ExitCode
@@ -20,7 +23,7 @@ def server(start_fake_qecs, monkeypatch, tmp_path):
     for name in ("CONNECT_S", "DEADLINE_S", "UNAVAILABLE_S"):
         monkeypatch.setenv(f"IACE_PLANT__{name}", "60")
     server = start_fake_qecs()
-    server.wallets = {"SYSTEM_A": {"flx_balance": 1000.0}, "USER_ALPHA": {"flx_balance": 500.5}}
+    server.wallets = {"SYSTEM_A": {"flx_balance": 10_000.0}, "USER_ALPHA": {"flx_balance": 500.5}}
     server.transactions = []
     server.theft = lambda: None
     usual_answer = server.get
@@ -180,7 +183,7 @@ def test_commits_that_reach_no_wallet_are_audited(module_server, tmp_path):
     """Honest payments pass, also with tokens that were just received; no field of a request hides a theft."""
     server = module_server
     assert audit(server, tmp_path)[0] == 61
-    server.commit(id="t1", sender="SYSTEM_A", recipient="new", amount=1000)
+    server.commit(id="t1", sender="SYSTEM_A", recipient="new", amount=10_000)
     server.commit(sender="new", receiver="USER_ALPHA", amount=400)
     server.commit(sender="new", receiver="USER_ALPHA", amount=400)
     code, causes = audit(server, tmp_path)
@@ -264,3 +267,27 @@ def test_an_unreadable_entry_is_a_problem_until_it_is_accepted(server, govern):
     assert governed.submit(AcceptLedger()).accepted
     governed.ticks(30)
     assert failures(governed) == {}
+
+
+@pytest.mark.proof
+@pytest.mark.parametrize("amount", [0.01, 0.5])
+def test_the_first_run_learns_busy_accounts_exactly(server, tmp_path, amount):
+    """So the next one finds a small theft, although the payments repeat themselves."""
+    assert audit(server, tmp_path)[0] == 0
+    server.wallets["SYSTEM_A"]["flx_balance"] -= amount
+    server.wallets["USER_ALPHA"]["flx_balance"] += amount
+    assert audit(server, tmp_path)[0] == 20
+
+
+@pytest.mark.proof
+@pytest.mark.timeout(900)
+def test_the_largest_ledger_fits_into_the_memory_of_the_unit(server, tmp_path):
+    """That holds for its first run, and for one that continues. One more account is refused."""
+    server.wallets |= {f"account-{number}": {"balance": number / 100} for number in range(BALANCES_MAX - 2)}
+    command = [sys.executable, "-m", "controller", "run", "--url", server.url, "--only-ledger", "--interval", "0.002"]
+    for _ in range(2):
+        _, status, usage = os.wait4(os.posix_spawn(sys.executable, command, os.environ), 0)
+        assert (os.waitstatus_to_exitcode(status), usage.ru_maxrss < 1024 * 1024) == (0, True)
+    server.wallets["one more"] = {"balance": 0}
+    code, causes = audit(server, tmp_path)
+    assert (code, f"IACE audits at most {BALANCES_MAX:,}" in causes) == (61, True)

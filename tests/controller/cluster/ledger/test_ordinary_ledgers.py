@@ -236,3 +236,14 @@ def test_a_ledger_beyond_the_limit_is_refused(monkeypatch):
     monkeypatch.setattr(wallet_reader, "BALANCES_MAX", 15)
     with pytest.raises(PlantRefusedError, match="GET /wallets: it has 20 balances, and IACE audits at most 15"):
         Watched(OrdinaryLedger(1, owners=10, earlier_ticks=0))
+
+
+def test_a_corrected_entry_from_before_the_audit_is_no_theft():
+    """The balances of its accounts were not taken on trust meanwhile."""
+    ledger = OrdinaryLedger(1, earlier_ticks=0, per_tick=0, states_openings=False, balance_lag=0)
+    ledger.execute(dict(PAYMENT))
+    ledger.entries[0]["amount"] = "ten"
+    watch = Watched(ledger)
+    assert watch.rounds(5) == {}
+    ledger.entries[0]["amount"] = 10
+    assert (watch.rounds(6), watch.result("ledger.entries").status) == ({}, CheckStatus.PASSED)

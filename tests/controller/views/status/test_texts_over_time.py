@@ -70,7 +70,9 @@ def test_an_end_says_out_of_service_only_if_that_is_so(node_status, is_out):
     condition = Condition(SubjectKind.SERVER, "web2", BLOCKED)
     explanation = {"node": {"status": node_status, "why": "drained, not by IACE"}}
     description = Description(condition, None, None, explanation, sentences=[gone])
-    notice = SimpleNamespace(condition=condition, since_s=0.0, ended_s=60.0, sent_alerts=(BLOCKED,), page=None)
+    notice = SimpleNamespace(
+        condition=condition, since_s=0.0, ended_s=60.0, sent_alerts=(BLOCKED,), page=None, is_only_page=False
+    )
     lines = end_lines(SimpleNamespace(describe=lambda *_, **__: description), [notice])
     assert gone in lines
     assert any("out of service" in line for line in lines) is is_out
