@@ -3,7 +3,7 @@
 A check returns the figures of each match, which `controller/views/status/controller_texts.py` words. Some figures also
 are fields of the condition: `subject`, the KPI or store; `since_s`, a Unix time; `covers`, the servers that it
 explains; `comes_and_goes`, whether it may end and return without a person's help; `concerns`, the services that it
-keeps IACE from helping; `wait`.
+keeps IACE from helping; `wait`; `incident`; `news`.
 """
 
 import math
@@ -26,6 +26,8 @@ Matches = Iterable[Mapping[str, Any]]  # the figures of each
 GATHERING_S = 120.0  # time after a start in which missing measurements are no problem
 CONFIRMED_S = 30.0  # time after which a server that was bad from the start has been confirmed
 STORM = "IaceStorm"
+LEDGER_DAMAGED = "IaceLedgerDamaged"
+LEDGER_INCIDENT = "ledger"
 CLUSTER = ""  # the name of a QECS cluster as a service
 # The ways in which IACE can lack its measurements. They follow each other, and come back by themselves.
 _OF_SOURCE = ("IacePlantDown", "IaceObservationStale", "IaceNobodyJudged")
@@ -125,7 +127,8 @@ class ControllerConditions:
                     comes_and_goes=match.get("comes_and_goes", alert in _OF_SOURCE),
                     wait=match.get("wait"),
                     concerns=match.get("concerns", ()),
-                    incident="source" if alert in _OF_SOURCE else "",
+                    incident=match.get("incident", "source" if alert in _OF_SOURCE else ""),
+                    news=match.get("news", ()),
                 )
         yield from _broken_limits(status)
 
@@ -359,8 +362,12 @@ def _nobody_judged(now: LiveStatus) -> Matches:
 
 
 def _damaged_ledger(now: LiveStatus) -> Matches:
+    """A finding may stand for days, so each further one updates the page."""
     failures = now.metrics.checks.ledger_failures
-    return _when(failures, failures=failures, phase_failed=now.metrics.phase_failed)
+    news = tuple(failures.values())
+    return _when(
+        failures, failures=failures, phase_failed=now.metrics.phase_failed, incident=LEDGER_INCIDENT, news=news
+    )
 
 
 def _failed_checks(now: LiveStatus) -> Matches:
@@ -381,7 +388,7 @@ CHECKS: Mapping[str, Callable[[LiveStatus], Matches]] = {
     "IacePlantDown": _plant_down,
     "IaceObservationStale": _stale,
     "IaceNobodyJudged": _nobody_judged,
-    "IaceLedgerDamaged": _damaged_ledger,
+    LEDGER_DAMAGED: _damaged_ledger,
     "IaceClusterCheckFailed": _failed_checks,
     "IaceSourceMissing": _missing_sources,
     "IaceJournalFailed": _journal_failed,

@@ -36,7 +36,7 @@ class Page:
     alert: str
     sent_s: float  # its latest message
     incidents: list[str]
-    news: list[str]  # what its messages have told
+    news: list[str]  # what its messages have told; if that is unknown, `Notices` takes what is wrong at present
     updates: int = 0
     since_s: float = 0.0  # when its harm began, if that was later than its problem
     failed: float = 0.0  # as in `Harm`, of all its services
@@ -177,6 +177,8 @@ class Notices:
             self.by_key.setdefault(key, Notice(problem, problem.since_s)).problem = problem
         for key in current:
             notice = self.by_key[key]
+            if notice.page is not None and not notice.page.news and notice.problem.is_present:
+                notice.page.news = sorted(notice.news)
             if notice.page is not None and not notice.problem.is_critical(by_name()):
                 ended = notice.split_off_page(notice.page, now_s)
                 self.by_key[ended.condition.key] = ended

@@ -11,6 +11,7 @@ from controller.views.alerting.repeats import Announcement
 from metrics.stored_notes import read_note
 from state.journal.incidents import RELAPSE_S
 from state.problems.cause_conditions import HELD_BACK
+from state.problems.controller_conditions import LEDGER_DAMAGED, LEDGER_INCIDENT
 from state.problems.harm import Harm
 from state.problems.problem import Condition, Problem, ProblemStage, SubjectKind
 from state.problems.tracker import RELAPSES_MAX
@@ -55,7 +56,7 @@ def read_notices(text: str | None) -> StoredNotices:
     if not isinstance(stored, StoredNotices):
         return StoredNotices()
     valid_notices = [notice for notice in stored.notices if _alerts_of(notice) <= by_name().keys()]
-    return replace(stored, notices=list(map(_with_page, valid_notices)))
+    return replace(stored, notices=[_with_ledger_incident(_with_page(notice)) for notice in valid_notices])
 
 
 def _alerts_of(notice: Notice) -> set[str]:
@@ -81,6 +82,14 @@ def _with_page(notice: Notice) -> Notice:
         return notice
     page = Page(alert, notice.problem.changed_s, list(notice.condition.incidents), sorted(notice.news))
     return replace(notice, page=page, problem=replace(notice.problem, has_paged=True))
+
+
+def _with_ledger_incident(notice: Notice) -> Notice:
+    """A notice of the formats up to 4, where the page about a ledger has neither an incident nor its findings."""
+    page = notice.page
+    if page is None or page.alert != LEDGER_DAMAGED or page.incidents:
+        return notice
+    return replace(notice, page=replace(page, incidents=[LEDGER_INCIDENT], news=[]))
 
 
 @dataclass(frozen=True, slots=True)

@@ -3,12 +3,17 @@
 import json
 import os
 import sys
+import time
 
 import pytest
+from problem_stage import ProblemClock
 
 from controller.cli import main
 from controller.cluster.plants.wallet_reader import BALANCES_MAX
+from controller.config.settings import NotifySettings
 from controller.runtime.leadership import plant_lease
+from controller.views.alerting import notifications
+from controller.views.alerting.messages import Delivery
 from state.action import AcceptLedger
 from state.exit_codes import ExitCode
 from state.machine.event import EventKind
@@ -240,6 +245,29 @@ def test_a_daemon_continues_the_audit_of_a_run_and_takes_an_acceptance(server, g
     governed.restart()
     governed.ticks(100)
     assert (failures(governed), governed.kinds().count(EventKind.COMMANDED)) == ({}, 1)
+
+
+@pytest.mark.proof
+def test_each_theft_is_sent_once(server, govern, monkeypatch):
+    """A standing finding hides no later one, not even of the same check."""
+    messages = []
+    delivered = Delivery(delivered=True, answer="200")
+    monkeypatch.setattr(notifications, "deliver", lambda _, message: messages.append(message) or delivered)
+    monkeypatch.setattr(notifications, "obstacle", lambda _: "")
+    monkeypatch.setattr(NotifySettings, "is_configured", True)
+    clock = ProblemClock(monkeypatch, time.time())
+    governed = govern()
+    governed.ticks(100)
+    for name, sender, finding in (("big", "empty", "empty"), ("t5", "SYSTEM_A", "t5"), ("next", "poor", "poor")):
+        server.pay(name, sender, 5.1)
+        governed.until(lambda finding=finding: finding in str(failures(governed)))
+        for _ in range(5):
+            governed.ticks(20)
+            clock.reports(governed.daemon, 200.0)
+        assert finding in messages[-1].lines[0]
+        governed.restart()
+    sent = [message.fields["status"] for message in messages if message.fields["alert"] == "IaceLedgerDamaged"]
+    assert sent == ["problem", "update", "update"]
 
 
 @pytest.mark.proof
