@@ -47,6 +47,14 @@ class Explanation(NamedTuple):
     slack_step: int = 0
 
 
+class Confirmation(NamedTuple):
+    """How well the balances so far support the openings of an account with a slack."""
+
+    balance: int = 0  # the one that has last agreed
+    chance: float = 1.0  # that the openings are wrong
+    agreements: int = 0
+
+
 class Overdraft(NamedTuple):
     """A payment that an account could not cover."""
 
@@ -103,8 +111,7 @@ class AccountBook:
         self._explanations: dict[str, Explanation] = {}  # of the accounts in `differences`
         self._unverifiable: set[str] = set()  # those among them whose openings are lost, so that no repair can show
         self._agreements: dict[str, int] = {}  # in a row; 0 after a contradiction
-        # Of the accounts with a slack: the chance that their openings are wrong, and the balance that has last agreed.
-        self._unconfirmed: dict[str, tuple[float, int]] = {}
+        self._unconfirmed: dict[str, Confirmation] = {}
         self._behind_since_s: dict[str, float] = {}  # of the accounts whose balances lack entries before the start
         # The first listing of all accounts is one reading, as a `Doubt` for each would double the memory.
         self._first_reading: Reading | None = None
@@ -496,17 +503,17 @@ class AccountBook:
     def _confirm_openings(self, name: str, balance: int, trail: Trail) -> None:
         """End the slack of an account once so many balances have fitted its openings that chance cannot explain it."""
         account = self.accounts[name]
-        chance, previous = self._unconfirmed.get(name, (1.0, balance))
+        previous, chance, agreements = self._unconfirmed.get(name, Confirmation(balance))
         chance_min = COINCIDENCE_MAX ** (1 / READINGS_REQUIRED)
         if name not in self.moved:  # at rest, no commit is in flight
             chance *= chance_min
         elif balance != previous:
             chance *= min(max(trail.density() + trail.collision_chance(), chance_min), 1.0)
-        self._unconfirmed[name] = (chance, balance)
+        self._unconfirmed[name] = Confirmation(balance, chance, agreements + 1)
         if chance < 2 * COINCIDENCE_MAX:
             account.slack = 0
             del self._unconfirmed[name]
-            self._check_cover(name, account)
+        self._check_cover(name, account)
 
     def _agree(self, name: str, account: Account, moment: Moment, held_until: float) -> None:
         """Note that a reported balance is one that the account has held until this height."""
@@ -532,7 +539,10 @@ class AccountBook:
         """Note an overdraft if even the highest possible opening does not cover the account's lowest point."""
         if account.openings is None or account.lowest_payment is None:
             return
-        missing = -(account.openings[-1] + account.lowest + 2 * self.unassigned + account.slack)
+        # With a single price, a slack may never end. It excuses no overdraft if nothing hints at commits in flight.
+        has_agreed = self._unconfirmed.get(name, Confirmation()).agreements >= AGREEMENTS_REQUIRED
+        slack = 0 if has_agreed and not self._has_reordered else account.slack
+        missing = -(account.openings[-1] + account.lowest + 2 * self.unassigned + slack)
         rounding = account.rounding(0, len(self.past)) if self._is_list and missing > 0 else 0
         if missing > 0 and missing - self._credit_limit(name) > rounding:
             self.overdrafts.append(Overdraft(name, *account.lowest_payment, missing))
