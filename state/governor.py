@@ -34,6 +34,7 @@ from state.nodes.node_governance import NodeGovernance
 from state.nodes.repair.programs import program_ended
 from state.nodes.statuses import with_service_name
 from state.operator_commands import OperatorCommands, ProposalGovernance
+from state.qecs.declarations import ClusterPolicy
 from state.status import Status
 
 __all__ = ["EVIDENCE_MAX_S", "Governor", "GovernorSettings", "Refusal"]
@@ -509,9 +510,16 @@ def _make_trials(settings: GovernorSettings) -> Trials:
     """Return what governs the trials of parameters; it does nothing for a plant without parameters."""
     if not settings.has_parameters:
         return Trials()
-    from state.healing.trials import TrialGovernance  # noqa: PLC0415 - see `has_parameters`
+    from state.healing.governance import TrialGovernance  # noqa: PLC0415 - see `has_parameters`
 
-    return TrialGovernance(settings.healing, settings.isolation.gravity_critical, dry_run=settings.dry_run)
+    policy = settings.healing
+    if isinstance(policy, ClusterPolicy):
+        from state.qecs.system import ClusterHealing  # noqa: PLC0415 - only a QECS cluster loads its model
+
+        return TrialGovernance(ClusterHealing(policy, settings.isolation.gravity_critical), dry_run=settings.dry_run)
+    from state.healing.system import HealedSystem  # noqa: PLC0415 - see `has_parameters`
+
+    return TrialGovernance(HealedSystem(policy), dry_run=settings.dry_run)
 
 
 def _record_phase(draft: Draft, ended: inputs.PhaseEnded) -> None:

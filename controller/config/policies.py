@@ -15,10 +15,11 @@ from metrics.observation import ServiceId
 from metrics.store.rollups import Retention
 from state.governor import GovernorSettings
 from state.healing import HealingPolicy
-from state.healing.declarations import QECS_PARAMETERS, Limits, Target, Tunable
+from state.healing.declarations import Target, Tunable
 from state.nodes.changes.watch import HealthyShares
 from state.nodes.isolation import IsolationPolicy, Mode
 from state.nodes.repair_policy.policy import ProbePolicy, RepairPolicy
+from state.qecs.declarations import QECS_PARAMETERS, ClusterLimits, ClusterPolicy
 
 
 def governor_settings(
@@ -115,14 +116,31 @@ def retention(config: Config) -> Retention:
 
 def healing_policy(config: Config) -> HealingPolicy:
     """The settings of healing, with the declared KPIs and parameters."""
-    limited = {name: (kpi, kpi.limit) for name, kpi in config.catalogue().items() if kpi.limit is not None}
-    own = tuple(Target.declared(name, limit) for name, (kpi, limit) in limited.items() if kpi.is_own)
-    bounds = {name: limit.healthy for name, (_, limit) in limited.items() if name in Limits().judged}
-    settings = config.healing.model_dump(exclude={"auto_apply", "preventive"})
-    if "alpha_every_s" in config.healing.model_fields_set:
-        settings["urgent_alpha_every_s"] = config.healing.alpha_every_s
-    limits = Limits(**bounds, own=own)  # type: ignore[arg-type]  # these names are its numbers
-    return HealingPolicy(**settings, preventive=config.preventive, limits=limits, parameters=_parameters(config))
+    return cluster_policy(config)
+
+
+def cluster_policy(config: Config) -> ClusterPolicy:
+    """The settings of healing for a QECS cluster."""
+    healing = config.healing
+    limited = {name: kpi.limit for name, kpi in config.catalogue().items() if kpi.limit is not None}
+    bounds = {name: limit.healthy for name, limit in limited.items() if name in ClusterLimits().judged}
+    settings = healing.model_dump(exclude={"auto_apply", "preventive", "alpha_step", "alpha_every_s", "search_alpha"})
+    if "alpha_every_s" in healing.model_fields_set:
+        settings["urgent_alpha_every_s"] = healing.alpha_every_s
+    return ClusterPolicy(
+        **settings,
+        slow_step=healing.alpha_step,
+        slow_every_s=healing.alpha_every_s,
+        searches_slow=healing.search_alpha,
+        preventive=config.preventive,
+        limits=ClusterLimits(**bounds, own=_own_targets(config)),  # type: ignore[arg-type]  # these names are its numbers
+        parameters=_parameters(config),
+    )
+
+
+def _own_targets(config: Config) -> tuple[Target, ...]:
+    own = (kpi for kpi in config.catalogue().values() if kpi.is_own)
+    return tuple(Target.declared(kpi.name, kpi.limit) for kpi in own if kpi.limit is not None)
 
 
 def _parameters(config: Config) -> tuple[Tunable, ...]:

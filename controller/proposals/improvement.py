@@ -188,7 +188,7 @@ def _contradiction(assessment: Assessment | None, parameters: Parameters | None)
     """What the identified environment does not explain of the present; None without one, as in a fleet."""
     if assessment is None or assessment.environment is None:
         return None
-    from state.healing.gate import contradicted  # noqa: PLC0415 - fleets do not load the model
+    from state.qecs.gate import contradicted  # noqa: PLC0415 - fleets do not load the model
 
     return contradicted(assessment, parameters)
 

@@ -7,7 +7,7 @@ because the model leaves out slipping phases and backlogs.
 from collections.abc import Mapping
 from typing import NamedTuple
 
-from state.healing.declarations import Limits
+from state.qecs.declarations import ClusterLimits
 
 FACTOR_MIN = 1.4
 FACTOR_MAX = 3.5
@@ -30,7 +30,7 @@ def deviation(kpi: str, estimates: Mapping[str, float]) -> Deviation:
     return Deviation(better, worse) if kpi == "action_cost" else Deviation(min(worse, estimate), better)
 
 
-def deviations(estimates: Mapping[str, float], limits: Limits) -> dict[str, Deviation]:
+def deviations(estimates: Mapping[str, float], limits: ClusterLimits) -> dict[str, Deviation]:
     """The possible errors of the three KPIs, and of the violation and the objective that follow from them."""
     errors = {kpi: deviation(kpi, estimates) for kpi in FACTOR_PER_COST}
     lowest = {kpi: estimates[kpi] - error.below for kpi, error in errors.items()}

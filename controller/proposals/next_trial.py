@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from dataclasses import asdict, replace
 from typing import Any
 
-from controller.config.policies import healing_policy
+from controller.config.policies import cluster_policy
 from controller.proposals.expected_effects import Confidence, Estimate, not_estimated
 from controller.proposals.findings import Finding, Situation, changed_values
 from controller.views.report.event_text import changes
@@ -14,10 +14,10 @@ from controller.views.report.timeline import TrialSummary
 from metrics.haru.plant_model import Environment
 from metrics.parameters import Parameters
 from state.healing import Change
-from state.healing.declarations import TUNABLE_KPIS
-from state.healing.expectations import Expectations
-from state.healing.small_steps import Lever, first_guess, step_towards
+from state.healing.strategies.search.small_steps import Lever, first_guess, step_towards
 from state.journal.records import APPROVED_SEARCH, FORECAST, GRAY_BOX, SEARCH
+from state.qecs.declarations import TUNABLE_KPIS
+from state.qecs.expectations import Expectations
 
 _SMALL_FACTOR = 1.42  # a change by at most this factor has a low risk
 _DRIFTING = ("frequency_spread", "typical_spread", "cluster_spread", "drift", "sensing_noise", "load", "price")
@@ -36,7 +36,7 @@ def preventive_trial(
     record: RunRecord, trials: Sequence[TrialSummary], situation: Situation, parameters: Parameters
 ) -> Finding | None:
     """The parameters that would be best once the drift has broken a limit; None if none would help then."""
-    policy = healing_policy(situation.config).with_approval()
+    policy = cluster_policy(situation.config).with_approval()
     if situation.environment is None:
         return None
     for factor in _DRIFT_FACTORS:
@@ -113,7 +113,7 @@ def _try(
 
 def _next_step(trials: Sequence[TrialSummary], situation: Situation, parameters: Parameters) -> Change | None:
     """The parameters that the gray box or, where that knows nothing, a new search would try next."""
-    unasked = healing_policy(situation.config)
+    unasked = cluster_policy(situation.config)
     policy = unasked.with_approval()
     if situation.environment is not None and not TUNABLE_KPIS.keys().isdisjoint(situation.unhealthy):
         expectations = Expectations(policy)

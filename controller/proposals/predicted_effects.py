@@ -12,7 +12,7 @@ from metrics.haru.environment import BIAS_LIMIT
 from metrics.haru.plant_model import Environment
 from metrics.haru.tuning import outlook
 from metrics.parameters import Parameters
-from state.healing.declarations import SMOOTHING_TICKS, Limits
+from state.qecs.declarations import SMOOTHING_TICKS, ClusterLimits
 
 LATE_TICKS = 30  # a KPI outside its limits for as long is considered persistently outside
 MODEL_ERROR = 0.003  # error of a prediction in lock: docs/reference/model.md section 6
@@ -38,10 +38,10 @@ def predicted(environment: Environment, old: Parameters, new: Parameters, record
     gain, errors = present.objective - expected.objective, sum(map(abs, bias.values()))
     effects["objective"] = within(-gain, errors)
     # The recent error says little about a setting under which the cluster would be unhealthy.
-    is_unhealthy = 0.0 < Limits().violation(alternative_kpis) < math.inf
+    is_unhealthy = 0.0 < ClusterLimits().violation(alternative_kpis) < math.inf
     if is_unhealthy:
-        further = deviations(alternative_kpis, Limits())
-        outside = [name for name in PREDICTED if Limits().excess(name, alternative_kpis[name])]
+        further = deviations(alternative_kpis, ClusterLimits())
+        outside = [name for name in PREDICTED if ClusterLimits().excess(name, alternative_kpis[name])]
         effects |= {name: _widened(effects[name], further[name]) for name in (*outside, "objective")}
         errors += further["objective"].above
     significant = gain > errors + GAIN_MIN

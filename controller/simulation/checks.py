@@ -21,9 +21,7 @@ from metrics.observation import Observation
 from metrics.parameters import PARAMETER_BOUNDS, Parameters
 from metrics.sensor_limits import DISAGREEMENT_MAX
 from state.governor import Governor
-from state.healing import HealingPolicy
-from state.healing.declarations import Limits
-from state.healing.search_trim import REASONS as TRIM_REASONS
+from state.healing.strategies.search.trim import REASONS as TRIM_REASONS
 from state.journal.journal import restored
 from state.journal.records import MODELLED, POLICY, RETURN, SEARCH, UNDO, DurableState
 from state.journal.replay import apply
@@ -31,6 +29,7 @@ from state.machine.event import Event, EventKind, Phase
 from state.machine.state_machine import PhaseMachine
 from state.nodes.guards.guards import Guard
 from state.nodes.isolation import IsolationPolicy
+from state.qecs.declarations import ClusterLimits, ClusterPolicy
 
 if TYPE_CHECKING:
     from controller.simulation.full_world import FullWorld
@@ -250,7 +249,7 @@ class ParameterChecks:
         policy: the healing policy.
     """
 
-    def __init__(self, core: Core, policy: HealingPolicy) -> None:
+    def __init__(self, core: Core, policy: ClusterPolicy) -> None:
         self._core, self._policy = core, policy
         self._good: Values | None = core.parameters.as_dict()  # None: unknown until the next trial
         self._restarts = core.restarts
@@ -332,7 +331,7 @@ class ParameterChecks:
             factor = self._to[name] / earlier[name]
             if max(factor, 1.0 / factor) > self._policy.step * (1.0 + STEP_ROUNDING):
                 raise ViolatedError("steps_are_small", f"{data['key']}: {name} times {factor:g}")
-        if abs(self._to["alpha"] - earlier["alpha"]) > self._policy.alpha_step + ROUNDING:
+        if abs(self._to["alpha"] - earlier["alpha"]) > self._policy.slow_step + ROUNDING:
             raise ViolatedError("steps_are_small", f"{data['key']}: alpha {earlier['alpha']} to {self._to['alpha']}")
 
     def _end(self, expected: Values) -> None:
@@ -371,7 +370,7 @@ class PlantChecks:
 
     def __init__(self, facts: ObservedFacts, core: Core, key_prefix: str) -> None:
         self._facts, self._core, self._prefix = facts, core, key_prefix
-        self.parameters = ParameterChecks(core, HealingPolicy())
+        self.parameters = ParameterChecks(core, ClusterPolicy())
         self._done: Counter[tuple[int, str]] = Counter()
         self._ours: set[str] = set()
         self.effects = 0
@@ -489,7 +488,7 @@ class ModelChecks:
         errors = [
             coherence - float(predict(replace(environment, bias=Bias()), parameters).coherence)
             for coherence, environment in self._recent
-            if environment is not None and coherence >= Limits().coherence
+            if environment is not None and coherence >= ClusterLimits().coherence
         ]
         if len(errors) == WRONG_TICKS_MAX and min(errors) > ERROR_MAX:
             raise ViolatedError("trials_use_a_current_model", f"coherence was {min(errors):.3f} above its prediction")

@@ -27,10 +27,10 @@ from state import action as cmd, governor_inputs as inputs
 from state.exit_codes import CheckResult, CheckStatus, PhaseResult
 from state.governor import GovernorSettings
 from state.governor_inputs import Decision
-from state.healing import HealingPolicy
 from state.journal.journal import Journal, recover, resume
 from state.machine.event import Phase
 from state.nodes.isolation import IsolationPolicy
+from state.qecs.declarations import ClusterPolicy
 
 Row = tuple[Any, ...]
 _INTENT = b'"key":'  # every event that intends or answers an action has a key
@@ -232,4 +232,4 @@ class Process:
 
 
 def _settings(policy: IsolationPolicy) -> GovernorSettings:
-    return GovernorSettings(policy, HealingPolicy(), auto_apply=True, daemon=True)
+    return GovernorSettings(policy, ClusterPolicy(), auto_apply=True, daemon=True)

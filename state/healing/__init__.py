@@ -1,8 +1,8 @@
 """Heals a system by changing its parameters. This module has the settings, and the interface to the governor.
 
-`declarations.py` has the KPIs and the parameters. `gate.py` says whether healing is needed and allowed. `steering.py`
-chooses the values by a model of a QECS cluster, and `search.py` without one. `trials.py` applies and judges them, and
-`before_healing.py` judges all trials together. They are loaded only for a plant that has parameters.
+`declarations.py` has the KPIs and the parameters. `system.py` asks the strategies for a trial, and `governance.py`
+begins it. `runner.py` takes it through the stages of `trial.py`, and `verdict.py` judges it. `before_healing.py` judges
+all trials together. They are loaded only for a system that has parameters, and know no particular kind of system.
 """
 
 from collections.abc import Iterable, Mapping
@@ -12,7 +12,7 @@ from typing import Self
 from metrics.parameters import Parameters
 from state.action import Refusal, Reply
 from state.governor_inputs import Assessed, Draft
-from state.healing.declarations import QECS_PARAMETERS, Limits, Tunable
+from state.healing.declarations import Limits, Role, Tunable
 from state.nodes.guards.guards import Guard
 from state.nodes.isolation import Mode
 
@@ -33,25 +33,21 @@ class HealingPolicy:
     level: float = 0.05
     min_effect: float = 0.002
     holdoff_s: float = 60.0
-    holdoff_model_s: float = 10.0
-    suspect_s: float = 60.0
     trials_max: int = 6
     backoff_base_s: float = 600.0
     backoff_max_s: float = 7200.0
     burst: float = 10.0
     per_hour: float = 30.0
     verify_s: float = 10.0
-    supply_tolerance: float = 0.03
-    alpha_step: float = 0.5
-    alpha_every_s: float = 300.0
-    urgent_alpha_every_s: float = 0.0  # for the calculated steps against a runaway supply, or a lack of money
-    search_alpha: bool = False
-    early_gain: float = 0.005
-    improve_every_s: float = 120.0
-    improve_gain: float = 0.05
-    preventive: bool = True
+    slow_step: float = 0.5  # these three are for parameters with `Role.SLOW`
+    slow_every_s: float = 300.0
+    searches_slow: bool = False
     limits: Limits = field(default_factory=Limits)
-    parameters: tuple[Tunable, ...] = QECS_PARAMETERS
+    parameters: tuple[Tunable, ...] = ()
+
+    def names(self, role: Role) -> list[str]:
+        """The names of the parameters with this role."""
+        return [parameter.name for parameter in self.parameters if parameter.role is role]
 
     def movable(self, present: Parameters) -> list[Tunable]:
         """The parameters that IACE may change unasked. A value outside its range is somebody's choice, and stays."""
@@ -125,7 +121,7 @@ class Trials:
         """Advance the open trial by one tick."""
 
     def start(self, draft: Draft, tick: Assessed, forbidden_by: Guard | None) -> None:
-        """Begin a trial that the KPIs or the supply need, or one back to the usual values, if no guard forbids it."""
+        """Begin the trial that the first strategy proposes, if no guard forbids it."""
 
     def carry_out(
         self, draft: Draft, tick: Assessed, forbidden_by: Guard | None, change: Change, proposal: str
@@ -142,10 +138,10 @@ class Trials:
         """Let the open trial try no further values, because its time will soon be over."""
 
     def make_way(self, draft: Draft) -> None:
-        """End the open trial for an operator's command on a node, if its values can stay."""
+        """End the open trial for an operator's command, if its values can stay."""
 
     def note_refusals(self, refusals: Iterable[Refusal]) -> None:
-        """Note which isolations were refused in this tick, because those that only wait come before healing."""
+        """Note which other actions were refused in this tick, because those that only wait come before healing."""
 
     def reconcile(self, draft: Draft, now_received_s: float, cause: str) -> None:
         """After a restart, or another `cause`, roll an open trial back."""

@@ -22,9 +22,8 @@ from metrics.parameters import Parameters
 from state.action import Refusal
 from state.governor_inputs import Draft
 from state.healing import HealingPolicy
-from state.healing.experience import response_ticks_max
-from state.healing.search import Search
-from state.healing.small_steps import further_parameters
+from state.healing.delay import Delay, response_ticks_max
+from state.healing.strategies.search.small_steps import further_parameters
 from state.journal.records import DurableState, HealingRecord
 from state.machine.event import EventKind
 
@@ -64,20 +63,20 @@ class Tuning(NamedTuple):
 class BeforeHealing:
     """Follows the violation of one cluster, and keeps its `HealingRecord`; volatile."""
 
-    def __init__(self, policy: HealingPolicy, search: Search) -> None:
+    def __init__(self, policy: HealingPolicy, delay: Delay) -> None:
         self._policy = policy
-        self._search = search
+        self._delay = delay
         self._credit_ticks = CREDIT_TICKS + CREDIT_TICKS_A_PARAMETER * further_parameters(policy)
         self._violations: deque[float] = deque(maxlen=HISTORY_TICKS)
         self._tuned: deque[Parameters | None] = deque(maxlen=HISTORY_TICKS)  # None while all values are the owner's
-        self._tuning = Tuning(Parameters(), Parameters())
+        self._tuning = Tuning(Parameters.of({}), Parameters.of({}))
         self._unchanged_ticks = 0  # with known KPIs, since the parameters last changed
         self._ticks_since_trial = math.inf  # with known KPIs, since a trial last changed them
         self._changed_s: float | None = None
         self._healthy_ticks = 0
         self._is_problem_over = False  # since the latest trial began; its debt and its harmful values no longer count
         self._lowest = math.inf  # the least violation that the latest trial has held for a window
-        self._debt_at_start = 0.0  # of the latest search
+        self.debt_at_start = 0.0  # of the latest search
         self._repaid = 0.0  # since the debt was last journaled
 
     def count(self, state: DurableState, tuning: Tuning | None, kpis: Mapping[str, float]) -> None:
@@ -129,7 +128,7 @@ class BeforeHealing:
         record, policy = state.healing, self._policy
         if record is None or record.changed_s is None:
             return None
-        ticks = self._delay_ticks(record)
+        ticks = self._delay.ticks(record)
         if record.suspected is not None:
             ticks += policy.settle_ticks + REVIEW_WINDOWS * policy.measure_ticks
         # A restarted controller has counted no ticks, but knows the time. It must have measured a window, though.
@@ -142,9 +141,9 @@ class BeforeHealing:
     def at_start(self, state: DurableState, now_s: float) -> dict[str, object]:
         """The fields of the record that change with the start of a trial."""
         record = state.healing
-        self._debt_at_start = self._debt(state)
+        self.debt_at_start = self._debt(state)
         self._repaid = 0.0
-        fields: dict[str, object] = {"debt": self._debt_at_start}
+        fields: dict[str, object] = {"debt": self.debt_at_start}
         if record is not None and record.harmful is not None and self.harmful_values(state, now_s) is None:
             fields["harmful"] = None
         self._is_problem_over = False
@@ -154,11 +153,6 @@ class BeforeHealing:
             fields["violation"] = fmean(self._undisturbed())
             fields["tolerated"] = self._clearly_above(self._highest_to_expect())
         return fields
-
-    @property
-    def search_debt(self) -> float:
-        """The debt with what the open search has added to the violation so far."""
-        return self._debt_at_start + self._search.added_violation
 
     def after_gain(self, state: DurableState, violation: float) -> dict[str, object]:
         """The fields of the record that change once a search has proven that it lowers the violation to this one."""
@@ -172,7 +166,7 @@ class BeforeHealing:
         record = state.healing
         if record is None:
             return {}
-        return {"tolerated": min(record.tolerated, LOST_GAIN_SHARE * record.violation), "debt": self._debt_at_start}
+        return {"tolerated": min(record.tolerated, LOST_GAIN_SHARE * record.violation), "debt": self.debt_at_start}
 
     def is_worse(self, state: DurableState) -> bool:
         """Whether the cluster has values of IACE, and its latest ticks are worse than these may leave it."""
@@ -194,7 +188,6 @@ class BeforeHealing:
         tuned_ticks = sum(values is not None for values in self._acting(record, ticks))
         has_stayed_worse = min(worse_ticks, tuned_ticks) >= WORSE_SHARE * ticks
         if has_stayed_worse and min(latest[-STILL_WORSE_TICKS:]) > tolerated:
-            self._search.forget_healthy_values()
             values = self._tuning.present.as_dict()
             draft.record(EventKind.HEALING_UNDONE, values=values, violation=fmean(latest), before=record.violation)
 
@@ -237,14 +230,9 @@ class BeforeHealing:
         acting = set(self._acting(record, self._policy.measure_ticks))
         return record.delay_ticks is not None and len(acting) == 1 and None not in acting
 
-    def _delay_ticks(self, record: HealingRecord) -> int:
-        """The delay by the search, or else by the journal, or else the longest one that is considered."""
-        delays = (self._search.delay_ticks, record.delay_ticks, response_ticks_max(self._policy))
-        return next(delay for delay in delays if delay is not None)
-
     def _has_faded(self, record: HealingRecord) -> bool:
         """Whether the latest window no longer shows the latest trial."""
-        ticks = min(self._delay_ticks(record) + self._policy.measure_ticks, response_ticks_max(self._policy))
+        ticks = min(self._delay.ticks(record) + self._policy.measure_ticks, response_ticks_max(self._policy))
         return self._ticks_since_trial >= ticks
 
     def _debt(self, state: DurableState) -> float:

@@ -1,10 +1,7 @@
-"""Declares what healing aims at and what it may change: the owner's KPIs and parameters, and by default the QECS' own.
-
-The search reads only these declarations. Steering, which has a model of a QECS cluster, uses that cluster's names too.
-"""
+"""Declares what healing aims at and what it may change: KPIs with their limits, and parameters with their ranges."""
 
 import math
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from enum import Enum, auto
 from functools import cached_property
@@ -12,26 +9,13 @@ from typing import Self
 
 import numpy as np
 
+from metrics.assessment import Assessment
 from metrics.kpi import Limit, Side
 from metrics.observation import Floats
-from metrics.parameters import PARAMETER_BOUNDS
 from state.nodes.isolation import Mode
 
-SMOOTHING_TICKS = 15  # length of the averages of the QECS' KPIs
-COUPLINGS = ("lambda1", "lambda2")
-# The KPIs that the model predicts, with the parameters that affect them.
-TUNABLE_KPIS: Mapping[str, tuple[str, ...]] = {
-    "coherence": COUPLINGS,
-    "gas": COUPLINGS,
-    "action_cost": (*COUPLINGS, "action_cost_limit", "alpha"),
-}
-SUPPLY_KPI = "delta_entropy"  # it includes the change of the supply, which α alone controls
-DELTA_ENTROPY_MAX = 0.002
-ENTROPY_WEIGHT = 5.0  # in the objective J: docs/reference/model.md section 2
-ALPHA_MIN = 0.1  # IACE sets no lower α by itself, so the emission never stops
-
 LOSS_MAX = 100.0
-# An owner's KPI that misses its limit by this share of it adds as much to the violation as GAS at its critical limit.
+# An owner's KPI that misses its limit by this share of it adds so much to the violation.
 MISS_SHARE, MISS_VIOLATION = 0.25, 0.05
 MARGIN_SHARE = 0.2  # of such a miss
 STEP_FACTOR = 1.5
@@ -60,7 +44,7 @@ class Target:
     margin: float = 0.0
     weight: float = 1.0
     loss_max: float = LOSS_MAX
-    smoothing_ticks: int = SMOOTHING_TICKS
+    smoothing_ticks: int = 1
 
     @classmethod
     def declared(cls, name: str, limit: Limit) -> Self:
@@ -71,7 +55,7 @@ class Target:
             unit = min(unit, 1.0 - limit.healthy)
         weight = MISS_VIOLATION / unit
         ideal = limit.healthy - sign * unit
-        return cls(name, limit.healthy, sign, ideal, unit, MARGIN_SHARE * unit, weight, LOSS_MAX / weight, 1)
+        return cls(name, limit.healthy, sign, ideal, unit, MARGIN_SHARE * unit, weight, LOSS_MAX / weight)
 
     def excess(self, values: float | Floats, margin: float = 0.0) -> Floats:
         """What values add to the violation; 0 within the limit, and within a further `margin`."""
@@ -84,35 +68,30 @@ class Target:
 
 @dataclass(frozen=True)
 class Limits:
-    """The healthy limits that healing holds: those of the model's KPIs, of ΔH, and the owner's own."""
+    """The healthy limits that healing holds. A kind of system may add its own to the owner's."""
 
-    coherence: float = 0.90
-    gas: float = 0.95
-    action_cost: float = 0.05
-    delta_entropy: float = DELTA_ENTROPY_MAX
     own: tuple[Target, ...] = ()
     has_margins: bool = False
 
     @cached_property
     def targets(self) -> Mapping[str, Target]:
         """The KPIs of the violation, by name."""
-        targets = (
-            Target("coherence", self.coherence, -1.0, ideal=1.0, loss_unit=0.1, margin=0.012, loss_max=1.0),
-            Target("gas", self.gas, -1.0, ideal=1.0, loss_unit=0.05, margin=0.009, loss_max=1.0),
-            Target("action_cost", self.action_cost, 1.0, ideal=0.0, loss_unit=0.05, margin=0.1 * self.action_cost),
-            *self.own,
-        )
-        return {target.name: target for target in targets}
+        return {target.name: target for target in self.own}
 
     @cached_property
-    def supply(self) -> Target:
-        """The KPI that only the slow parameters affect. It is no part of the violation."""
-        return Target(SUPPLY_KPI, self.delta_entropy, 1.0, 0.0, DELTA_ENTROPY_MAX, weight=ENTROPY_WEIGHT)
+    def slow(self) -> Target | None:
+        """A rate of change that only the slow parameters affect. Its size counts, and is no part of the violation."""
+        return None
+
+    @property
+    def cost(self) -> Target | None:
+        """The KPI that is worth lowering even within its limit."""
+        return None
 
     @cached_property
     def judged(self) -> Mapping[str, Target]:
         """All KPIs that a trial is judged on, by name."""
-        return {**self.targets, self.supply.name: self.supply}
+        return self.targets if self.slow is None else {**self.targets, self.slow.name: self.slow}
 
     @cached_property
     def with_margins(self) -> Self:
@@ -127,6 +106,19 @@ class Limits:
     def violation(self, kpis: Mapping[str, float | Floats]) -> Floats:
         """The sum of the excesses, elementwise; a KPI that is absent has none."""
         return np.asarray(sum(self.excess(kpi, kpis[kpi]) for kpi in self.targets if kpi in kpis))
+
+    def slow_excess(self, kpis: Mapping[str, float | Floats], margin_share: float = 0.0) -> float | Floats:
+        """The excess of the slow KPI over its limit, less a share of that; 0 without one."""
+        slow = self.slow
+        return 0.0 if slow is None else slow.excess(kpis.get(slow.name, 0.0), margin_share * slow.limit)
+
+    def is_only_slow(self, kpis: Sequence[str]) -> bool:
+        """Whether these KPIs are the slow one alone."""
+        return self.slow is not None and list(kpis) == [self.slow.name]
+
+    def broken(self, assessment: Assessment) -> tuple[str, ...]:
+        """The KPIs of the violation that are persistently outside their limits."""
+        return tuple(sorted(self.targets.keys() & set(assessment.unhealthy(trusted=True))))
 
 
 class Role(Enum):
@@ -194,24 +186,3 @@ class Tunable:
         if not self.low <= value <= self.high:
             return f"{self.name} = {value:g} is outside its range of {self.low:g} to {self.high:g}"
         return f"{self.name} = {value:g} is no whole number" if self.is_whole and value != round(value) else ""
-
-
-def _coupling(name: str, guesses: tuple[float, ...], hunch: float) -> Tunable:
-    step = math.log(STEP_FACTOR)
-    return Tunable(name, *PARAMETER_BOUNDS[name], step, is_logarithmic=True, guesses=guesses, hunch=hunch)
-
-
-QECS_PARAMETERS = (
-    _coupling("lambda1", guesses=(0.5, 0.12, 0.13, 0.7), hunch=0.1),
-    _coupling("lambda2", guesses=(1.0, 0.35, 0.12, 0.15), hunch=0.22),
-    Tunable(
-        "alpha",
-        *PARAMETER_BOUNDS["alpha"],
-        0.5,
-        role=Role.SLOW,
-        guesses=(1.0, ALPHA_MIN, 2.0),
-        hunch=0.2,
-        floor=ALPHA_MIN,
-    ),
-    Tunable("action_cost_limit", *PARAMETER_BOUNDS["action_cost_limit"], 0.1, role=Role.STEERED),
-)

@@ -10,6 +10,7 @@ from state.healing import HealingPolicy
 from state.journal.records import DurableState, Trial
 from state.machine.event import EventKind
 
+OTHER_WRITER = "other_writer"  # the guard
 RESETS_MAX = 2  # each within `backoff_max_s` of the one before; a single one may be a restart
 REASON = "something else keeps setting the parameters back, such as a deployment tool"
 REMEDY = "find that writer; let it leave these parameters alone, or give it better values"

@@ -1,14 +1,54 @@
-"""Judges a trial that has been measured."""
+"""Judges a trial by one comparison: its figures against those that the system would have without it."""
 
-from collections.abc import Mapping
-from typing import NamedTuple
+from dataclasses import dataclass, replace
+from enum import Enum, auto
+from typing import NamedTuple, Self
 
+from metrics.kpi import labels
 from state.healing import HealingPolicy
-from state.healing.declarations import DELTA_ENTROPY_MAX, SUPPLY_KPI
-from state.healing.window import Comparison, Effect, compare, compare_supply, noise
-from state.journal.records import ALPHA, FORECAST, IMPROVEMENT, RETURN, Trial
+from state.healing.trial import OpenTrial
+from state.healing.window import Comparison, Effect, Figures, compare, noise
 
 OWN_FALL_FACTOR = 1.5  # a gain must be this many times what the violation has lately fallen without a trial
+STILL_NEEDED = "the limits do not hold without healing"
+STILL_HOLD = "the limits still hold"
+
+
+class Aim(Enum):
+    """What a trial is to achieve."""
+
+    HEAL = auto()  # a lower violation
+    SAVE = auto()  # a lower cost, while the limits hold
+    PREVENT = auto()  # a gain that lies ahead, so it is enough that the limits hold
+    RETURN = auto()  # that the limits hold with the usual values
+
+
+class Support(Enum):
+    """What a strategy knows about its values, besides the comparison of two windows."""
+
+    NONE = auto()
+    EXPECTED = auto()  # a model sees no reason to go back; that decides only where the measurements do not
+    PROVEN = auto()  # the KPIs have followed the parameters both ways, which replaces the test against noise
+    REFUTED = auto()  # it has looked for such a proof, and found none
+
+
+@dataclass(frozen=True, slots=True)
+class Claim:
+    """What a strategy says about its trial.
+
+    Attributes:
+        moves_slow: whether it may affect the slow KPI, which then counts too.
+        acts_later: why the values stay even without a measured gain; "" if they do not.
+    """
+
+    aim: Aim = Aim.HEAL
+    support: Support = Support.NONE
+    moves_slow: bool = False
+    acts_later: str = ""
+
+    def with_other_support(self) -> Self:
+        """The claim if other evidence than the KPIs speaks for the values."""
+        return replace(self, support=Support.EXPECTED) if self.support is Support.NONE else self
 
 
 class Verdict(NamedTuple):
@@ -20,72 +60,54 @@ class Verdict(NamedTuple):
 
 
 def judge(
-    policy: HealingPolicy,
-    trial: Trial,
-    without: Mapping[str, float],
-    measured: Mapping[str, float],
-    *,
-    model_agrees: bool,
+    policy: HealingPolicy, trial: OpenTrial, claim: Claim, estimate: Figures | None, measured: Figures
 ) -> Verdict | None:
     """The verdict; None if the result is unclear, and another window should be measured.
 
     Args:
         policy: the settings.
         trial: the open one.
-        without: the figures that the cluster would have without the trial.
+        claim: of its strategy.
+        estimate: the figures that the system would have now without the trial; None to use the time before it.
         measured: the figures that it has with the trial.
-        model_agrees: the model sees no reason to go back; that decides only where the measurements do not.
     """
+    without = estimate or trial.journaled.baseline
     holds = measured["violation"] == 0.0
-    if trial.direction == RETURN:  # the usual values may cost more than tuned ones, as long as the limits hold
-        changes_alpha = trial.previous.get(ALPHA) != trial.proposed.get(ALPHA)
-        if changes_alpha and _unbalances_supply(policy, without, measured):
-            return Verdict(is_kept=False, reason="ΔH rises without healing")
-        return Verdict(holds, "the limits hold without healing" if holds else "the limits do not hold without healing")
-    if trial.direction == FORECAST and holds:  # its gain lies ahead, so it cannot be measured yet
-        return Verdict(is_kept=True, reason="the limits still hold")
-    is_saving = trial.direction == IMPROVEMENT
-    is_needed = without["violation"] > 0.0
-    is_supply_unbalanced = without.get(SUPPLY_KPI, 0.0) > DELTA_ENTROPY_MAX
-    for_supply = trial.direction == ALPHA and not is_needed and is_supply_unbalanced
-    if for_supply:
-        comparison = compare_supply(without, measured, policy)
-    else:
-        comparison = compare(without, measured, policy, saving=is_saving)
+    if claim.aim is Aim.RETURN:
+        if claim.moves_slow and (risen := _risen_slow_kpi(policy, without, measured)):
+            return Verdict(is_kept=False, reason=f"{labels([risen])} rises without healing")
+        return Verdict(holds, "the limits hold without healing" if holds else STILL_NEEDED)
+    if claim.aim is Aim.PREVENT and holds:
+        return Verdict(is_kept=True, reason=STILL_HOLD)
+    figure = _compared_figure(policy, claim, without, measured)
+    if claim.support in (Support.PROVEN, Support.REFUTED):
+        return _by_proof(policy, claim, figure, without, measured)
+    verdict = _by_noise(policy, claim, figure, without, measured, is_approved=trial.journaled.proposal is not None)
+    # If only the time before the trial is there to compare with, a fault that fades looks like a gain.
+    return verdict if estimate or verdict is None else without_chance_claim(verdict, trial.own_fall)
+
+
+def _by_noise(
+    policy: HealingPolicy, claim: Claim, figure: str, without: Figures, measured: Figures, *, is_approved: bool
+) -> Verdict | None:
+    """The verdict on a trial by whether its figure has fallen by more than the noise."""
+    holds = measured["violation"] == 0.0
+    comparison = compare(without, measured, policy, figure)
+    had_problem = without["violation"] > 0.0 or figure not in ("violation", "objective")
     is_better = comparison.effect in (Effect.HEALED, Effect.IMPROVED)
-    is_worse = comparison.effect is Effect.WORSE
-    had_problem = is_needed or for_supply
-    if is_better and not (had_problem or is_saving or trial.proposal):
-        return Verdict(is_kept=True, reason="the limits still hold")  # nothing was broken, so no effect is claimed
+    is_saving = claim.aim is Aim.SAVE
+    if is_better and not (had_problem or is_saving or is_approved):
+        return Verdict(is_kept=True, reason=STILL_HOLD)  # nothing was broken, so no effect is claimed
+    is_expected = claim.support is Support.EXPECTED
     rules = (  # the first that applies: whether the trial is kept, and why
         (is_better and had_problem, True, str(comparison.effect)),
-        (is_better, True, "less cost, and the limits hold" if is_saving else "the limits still hold"),
-        (trial.direction == ALPHA, True, "the effect of α takes minutes to show"),
-        (is_worse and not (holds and model_agrees), False, "the trial made things worse"),
-        (model_agrees, True, "no better setting is known"),
+        (is_better, True, "less cost, and the limits hold" if is_saving else STILL_HOLD),
+        (bool(claim.acts_later), True, claim.acts_later),
+        (comparison.effect is Effect.WORSE and not (holds and is_expected), False, "the trial made things worse"),
+        (is_expected, True, "no better setting is known"),
         (measured["ticks"] > policy.measure_ticks, False, "no improvement beyond the noise"),
     )
-    for applies, is_kept, reason in rules:
-        if applies:
-            return Verdict(is_kept, reason, comparison)
-    return None
-
-
-def judge_search(
-    policy: HealingPolicy, without: Mapping[str, float], measured: Mapping[str, float], *, is_proven: bool
-) -> Verdict:
-    """The verdict on a search, which keeps only a setting that it has proven."""
-    for_supply = without["violation"] == 0.0 and without.get(SUPPLY_KPI, 0.0) > policy.limits.delta_entropy
-    figure = SUPPLY_KPI if for_supply and SUPPLY_KPI in measured else "violation"
-    fall = without[figure] - measured[figure]
-    if not is_proven or fall < 0.0:
-        return Verdict(is_kept=False, reason="no improvement beyond the KPIs' own movement")
-    if fall == 0.0:
-        return Verdict(is_kept=True, reason="the limits hold with wider margins")
-    holds = measured["violation"] == 0.0 and measured[figure] <= policy.limits.delta_entropy
-    effect = Effect.HEALED if holds else Effect.IMPROVED
-    comparison = Comparison(effect, fall, noise(without, measured, figure, policy.level))
-    return Verdict(is_kept=True, reason=str(effect), comparison=comparison)
+    return next((Verdict(is_kept, reason, comparison) for applies, is_kept, reason in rules if applies), None)
 
 
 def without_chance_claim(verdict: Verdict, own_fall: float) -> Verdict:
@@ -93,16 +115,39 @@ def without_chance_claim(verdict: Verdict, own_fall: float) -> Verdict:
     comparison = verdict.comparison
     if comparison is None or verdict.reason not in (Effect.HEALED, Effect.IMPROVED):
         return verdict
-    own_fall_max = max(comparison.fall / OWN_FALL_FACTOR, comparison.beyond)
-    if own_fall <= own_fall_max:
+    if own_fall <= max(comparison.fall / OWN_FALL_FACTOR, comparison.beyond):
         return verdict
     unproven = Comparison(Effect.INCONCLUSIVE, comparison.fall, OWN_FALL_FACTOR * own_fall)
     return Verdict(verdict.is_kept, "the cluster does better, but it has lately done that by itself too", unproven)
 
 
-def _unbalances_supply(policy: HealingPolicy, without: Mapping[str, float], measured: Mapping[str, float]) -> bool:
-    """Whether ΔH has left its limit, or has risen by more than its noise."""
-    if SUPPLY_KPI not in without:
-        return False
-    tolerated = without[SUPPLY_KPI] + noise(without, measured, SUPPLY_KPI, policy.level)
-    return measured[SUPPLY_KPI] > min(tolerated, policy.limits.delta_entropy)
+def _compared_figure(policy: HealingPolicy, claim: Claim, without: Figures, measured: Figures) -> str:
+    """The figure that the trial is to lower. That is the slow KPI, if no other one is outside its limit."""
+    slow = policy.limits.slow
+    if claim.aim is Aim.SAVE:
+        return "objective"
+    if slow is None or not claim.moves_slow or without["violation"] > 0.0 or slow.name not in measured:
+        return "violation"
+    return slow.name if without.get(slow.name, 0.0) > slow.limit else "violation"
+
+
+def _by_proof(policy: HealingPolicy, claim: Claim, figure: str, without: Figures, measured: Figures) -> Verdict:
+    """The verdict on a trial that is kept only with a proof."""
+    fall = without[figure] - measured[figure]
+    if claim.support is Support.REFUTED or fall < 0.0:
+        return Verdict(is_kept=False, reason="no improvement beyond the KPIs' own movement")
+    if fall == 0.0:
+        return Verdict(is_kept=True, reason="the limits hold with wider margins")
+    limit = 0.0 if figure == "violation" else policy.limits.judged[figure].limit
+    effect = Effect.HEALED if measured["violation"] == 0.0 and measured[figure] <= limit else Effect.IMPROVED
+    comparison = Comparison(effect, fall, noise(without, measured, figure, policy.level))
+    return Verdict(is_kept=True, reason=str(effect), comparison=comparison)
+
+
+def _risen_slow_kpi(policy: HealingPolicy, without: Figures, measured: Figures) -> str:
+    """The name of the slow KPI if it has left its limit, or has risen by more than its noise; otherwise ""."""
+    slow = policy.limits.slow
+    if slow is None or slow.name not in without:
+        return ""
+    tolerated = without[slow.name] + noise(without, measured, slow.name, policy.level)
+    return slow.name if measured[slow.name] > min(tolerated, slow.limit) else ""

@@ -10,42 +10,40 @@ from typing import NamedTuple
 import numpy as np
 
 from state.healing import HealingPolicy
-from state.healing.declarations import (
-    DELTA_ENTROPY_MAX,
-    ENTROPY_WEIGHT,
-    SMOOTHING_TICKS,
-    SUPPLY_KPI,
-    TUNABLE_KPIS,
-    Limits,
-)
+from state.healing.declarations import Limits
 
 SAMPLES_MIN = 2.0
+CORRELATED_TICKS = 15  # KPIs may be averages over so many ticks, which are then worth one independent sample
 BLIND_FACTOR = 2  # a window may span this many times its length, if KPIs are unknown in between
+
+type Figures = Mapping[str, float]  # the means of a window, and their standard errors with the suffix `_se`
 
 
 def figures(kpis: Mapping[str, float], limits: Limits) -> dict[str, float]:
-    """The KPIs that a trial is judged on, with their violation and the objective J without ΔΛ."""
-    violation = float(limits.violation(kpis))
-    cost = min(kpis.get("action_cost", 0.0), limits.action_cost)
-    objective = violation + cost + ENTROPY_WEIGHT * kpis.get(SUPPLY_KPI, 0.0)
+    """The KPIs that a trial is judged on, with their violation, and the objective, which adds the costs."""
+    objective = violation = float(limits.violation(kpis))
+    if limits.cost is not None:
+        objective += min(kpis.get(limits.cost.name, 0.0), limits.cost.limit)
+    if limits.slow is not None:
+        objective += limits.slow.weight * kpis.get(limits.slow.name, 0.0)
     return {"objective": objective, "violation": violation} | {
         name: kpis[name] for name in limits.judged if name in kpis
     }
 
 
-def complete(kpis: Mapping[str, float], names: Iterable[str]) -> dict[str, float]:
-    """The named KPIs, with ΔH as its size; empty if one of them is unknown."""
+def complete(kpis: Mapping[str, float], names: Iterable[str], limits: Limits) -> dict[str, float]:
+    """The named KPIs, with the slow one as its size; empty if one of them is unknown."""
     values = {name: kpis.get(name, math.nan) for name in names}
-    if SUPPLY_KPI in values:
-        values[SUPPLY_KPI] = abs(values[SUPPLY_KPI])
+    if limits.slow is not None and limits.slow.name in values:
+        values[limits.slow.name] = abs(values[limits.slow.name])
     return values if all(map(math.isfinite, values.values())) else {}
 
 
 class Window:
     """The latest `ticks` ticks in which all KPIs of a trial were known."""
 
-    def __init__(self, ticks: int, limits: Limits | None = None) -> None:
-        self._limits = limits or Limits()
+    def __init__(self, ticks: int, limits: Limits) -> None:
+        self._limits = limits
         self._samples: deque[dict[str, float]] = deque(maxlen=ticks)
         self._ticks: deque[int] = deque(maxlen=ticks)
         self._tick = 0
@@ -53,10 +51,10 @@ class Window:
     def __len__(self) -> int:
         return len(self._samples)
 
-    def add(self, kpis: Mapping[str, float], published: Iterable[str] = (*TUNABLE_KPIS, SUPPLY_KPI)) -> None:
+    def add(self, kpis: Mapping[str, float], published: Iterable[str]) -> None:
         """Add one tick of a cluster that has the `published` KPIs."""
         self._tick += 1
-        if values := complete(kpis, published):
+        if values := complete(kpis, published, self._limits):
             self._samples.append(figures(values, self._limits))
             self._ticks.append(self._tick)
 
@@ -112,14 +110,12 @@ class Comparison(NamedTuple):
     beyond: float
 
 
-def compare(
-    before: Mapping[str, float], after: Mapping[str, float], policy: HealingPolicy, *, saving: bool = False
-) -> Comparison:
-    """Compare the cluster without a trial, `before`, with the cluster in it; `saving` if it should only save cost.
+def compare(before: Figures, after: Figures, policy: HealingPolicy, figure: str = "violation") -> Comparison:
+    """Compare the system without a trial, `before`, with the system in it, by a one-sided t-test on a figure's fall.
 
-    This is a one-sided t-test on the fall of the violation, or of the objective for a saving. The KPIs are 15-tick
-    averages, so a window is worth fewer independent samples than ticks, but at least two.
+    The figure is the violation, the objective for a saving, or the slow KPI, whose fall must not harm the other KPIs.
     """
+    saving = figure == "objective"
     relief, saved = (before[name] - after[name] for name in ("violation", "objective"))
     cost_noise = noise(before, after, "objective", policy.level)
     if saving:
@@ -135,22 +131,15 @@ def compare(
         effect = Effect.HEALED
     else:
         effect = Effect.IMPROVED if fall > beyond and not saving else Effect.INCONCLUSIVE
-    return Comparison(effect, fall, beyond)
-
-
-def compare_supply(before: Mapping[str, float], after: Mapping[str, float], policy: HealingPolicy) -> Comparison:
-    """Judge a trial of α that should bring ΔH back within its limit; it must not harm the other KPIs."""
-    comparison = compare(before, after, policy)
-    if comparison.effect is Effect.WORSE:
-        return comparison
-    fall = before[SUPPLY_KPI] - after[SUPPLY_KPI]
-    beyond = noise(before, after, SUPPLY_KPI, policy.level)
-    if after[SUPPLY_KPI] <= DELTA_ENTROPY_MAX:
+    if figure not in policy.limits.judged or effect is Effect.WORSE:
+        return Comparison(effect, fall, beyond)
+    fall, beyond = before[figure] - after[figure], noise(before, after, figure, policy.level)
+    if after[figure] <= policy.limits.judged[figure].limit:
         return Comparison(Effect.HEALED, fall, beyond)
     return Comparison(Effect.IMPROVED if fall > beyond else Effect.INCONCLUSIVE, fall, beyond)
 
 
-def noise(before: Mapping[str, float], after: Mapping[str, float], figure: str, level: float) -> float:
+def noise(before: Figures, after: Figures, figure: str, level: float) -> float:
     """The difference of a figure between two windows that chance exceeds with this probability."""
     quantile = t_quantile(level, _samples(before["ticks"]) + _samples(after["ticks"]) - 2.0)
     return quantile * math.hypot(before[f"{figure}_se"], after[f"{figure}_se"])
@@ -171,4 +160,4 @@ def t_quantile(level: float, freedom: float) -> float:
 
 def _samples(ticks: float) -> float:
     """Number of independent samples in a window of smoothed ticks."""
-    return max(SAMPLES_MIN, ticks / SMOOTHING_TICKS)
+    return max(SAMPLES_MIN, ticks / CORRELATED_TICKS)

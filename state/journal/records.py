@@ -6,6 +6,7 @@ known: a plant's seconds may be longer or shorter than real ones, and stand stil
 """
 
 import json
+import math
 from collections.abc import Mapping, Sequence
 from dataclasses import asdict, dataclass, field, fields
 from enum import StrEnum
@@ -778,6 +779,16 @@ class DurableState:
     def is_repairing(self) -> bool:
         """Whether the phase is HEALING because of a repair, in which nodes are governed as usual."""
         return self.phase is Phase.HEALING and self.trial is None
+
+    def open_trial(self) -> Trial:
+        """The open trial; `KeyError` without one."""
+        if self.trial is None:
+            raise KeyError("an open trial")
+        return self.trial
+
+    def slow_parameter_age_s(self, now_s: float) -> float:
+        """The time since a trial has last changed the slow parameter, α; infinite if none has."""
+        return math.inf if self.alpha_s is None else now_s - self.alpha_s
 
     def become(self, other: Self) -> None:
         """Copy all fields of `other` into this object, since other objects refer to it."""

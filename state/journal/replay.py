@@ -233,7 +233,7 @@ def _trial_started(state: DurableState, event: Event) -> None:
 
 @_on(E.TRIAL_STEERED)
 def _trial_steered(state: DurableState, event: Event) -> None:
-    trial = _open_trial(state)
+    trial = state.open_trial()
     _note_healing(state, event)
     _note_alpha(state, trial.proposed, event)
     trial.key = event.data["key"]
@@ -251,14 +251,14 @@ def _note_healing(state: DurableState, event: Event) -> None:
 
 def _note_alpha(state: DurableState, replaced: Mapping[str, float], event: Event) -> None:
     """Note the time of a step that changes α, unless it goes back to the value before the trial."""
-    earlier = _open_trial(state).previous
+    earlier = state.open_trial().previous
     if event.data["to"].get(records.ALPHA) not in (replaced.get(records.ALPHA), earlier.get(records.ALPHA)):
         state.alpha_s = event.at_s
 
 
 @_on(E.TRIAL_APPLIED)
 def _trial_applied(state: DurableState, event: Event) -> None:
-    trial = _open_trial(state)
+    trial = state.open_trial()
     trial.applied, trial.applied_s = True, event.at_s
     trial.superseded = None
     if state.healing is not None:
@@ -268,7 +268,7 @@ def _trial_applied(state: DurableState, event: Event) -> None:
 
 @_on(E.ROLLBACK_INTENDED)
 def _rollback_intended(state: DurableState, event: Event) -> None:
-    trial = _open_trial(state)
+    trial = state.open_trial()
     _note_healing(state, event)
     trial.rollback_key, trial.rollback_s = event.data["key"], event.at_s
     trial.fault = records.RollbackFault(event.data["fault"])
@@ -337,7 +337,7 @@ def _trial_rolled_back(state: DurableState, event: Event) -> None:
 def _rollback_failed(state: DurableState, event: Event) -> None:
     _hold(state, event, f"a rollback failed: {event.data['reason']}")
     reason = f"its rollback failed: {event.data['reason']}"
-    _carried_out(state, _open_trial(state), event, ProposalStatus.ROLLBACK_FAILED, reason)
+    _carried_out(state, state.open_trial(), event, ProposalStatus.ROLLBACK_FAILED, reason)
     state.trial = None
 
 
@@ -370,14 +370,8 @@ def _judged(trial: Trial, event: Event) -> str:
     return reason
 
 
-def _open_trial(state: DurableState) -> Trial:
-    if state.trial is None:
-        raise KeyError("an open trial")
-    return state.trial
-
-
 def _close_trial(state: DurableState, *, was_kept: bool) -> Trial:
-    trial = _open_trial(state)
+    trial = state.open_trial()
     # An interrupted trial says nothing about its direction, which is then tried again.
     if trial.direction not in records.OPTIONAL_TRIALS:
         state.last_direction = trial.direction

@@ -11,8 +11,8 @@ from controller.runtime.plant import Plant, PlantInfo
 from metrics.observation import Capability, Observation
 from metrics.parameters import Parameters
 from state.governor import GovernorSettings
-from state.healing import HealingPolicy
 from state.nodes.isolation import IsolationPolicy
+from state.qecs.declarations import ClusterPolicy
 from testbed.simulated.loop_stage import LoopStage
 
 
@@ -32,12 +32,12 @@ class GovernedKpis(LoopStage):
         kpis, parameters: what the server has published in each tick, and its parameters then.
     """
 
-    def __init__(self, server: Server, healing: HealingPolicy | None = None) -> None:
+    def __init__(self, server: Server, healing: ClusterPolicy | None = None) -> None:
         plant = _KpiPlant(server)
         self.server = server
         self.kpis = plant.kpis
         self.parameters = plant.past_parameters
-        settings = GovernorSettings(IsolationPolicy(), healing or HealingPolicy(preventive=False), daemon=True)
+        settings = GovernorSettings(IsolationPolicy(), healing or ClusterPolicy(preventive=False), daemon=True)
         super().__init__(plant, settings, partial(assessor, Config()), lambda: float(len(self.kpis)))
 
 

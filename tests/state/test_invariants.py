@@ -7,12 +7,12 @@ from server_records import in_stage
 from metrics.errors import InvariantBreachError
 from metrics.parameters import Parameters
 from state import invariants
-from state.healing import HealingPolicy
 from state.journal.records import DurableState, Intent, IntentKind, NodeRecord, PauseRecord, Trial
 from state.machine.event import Phase
 from state.machine.server_machine import Stage
 from state.machine.state_machine import PhaseMachine
 from state.nodes.isolation import IsolationPolicy, ServicePolicies
+from state.qecs.declarations import ClusterPolicy
 
 P = Phase
 FIFTY = topology_of(50, 7)
@@ -90,7 +90,7 @@ def test_the_first_violated_invariant_is_named(state_, policy, problem):
     """The error has the details; valid states raise none."""
     found = None
     try:
-        invariants.check(state_, ServicePolicies(IsolationPolicy(**policy)), FIFTY, healing=HealingPolicy())
+        invariants.check(state_, ServicePolicies(IsolationPolicy(**policy)), FIFTY, healing=ClusterPolicy())
     except InvariantBreachError as breach:
         found = breach.invariant, breach.detail
     assert found == problem

@@ -15,13 +15,13 @@ from metrics.errors import BadDataError, InvariantBreachError, NotPermittedError
 from state import action as cmd
 from state.action import ExemptionKind
 from state.governor_inputs import InvariantBroken, ProbeIntended, ProposalWritten, SnapshotDue
-from state.healing import HealingPolicy
 from state.journal.journal import GENESIS, Journal, Tip, chained, recover, restored
 from state.journal.records import DurableState, NodeRecord
 from state.journal.replay import apply, replay
 from state.machine.event import Event, EventKind as E, Phase
 from state.machine.state_machine import PhaseMachine
 from state.nodes.isolation import IsolationPolicy
+from state.qecs.declarations import ClusterPolicy
 from testbed.simulated.loop_stage import reread
 
 WALL = "2025-01-01T00:00:00Z"
@@ -329,7 +329,7 @@ POLICY = IsolationPolicy(probation_ticks=5, backoff_base_s=10.0, ttl_s=60.0)
 
 def eventful():
     """A stage whose durable state has every kind of record."""
-    stage = governing(50, 7, policy=POLICY, healing=HealingPolicy(holdoff_s=0.0), daemon=True)
+    stage = governing(50, 7, policy=POLICY, healing=ClusterPolicy(holdoff_s=0.0), daemon=True)
     stage.make_bad("n8", gravity=2.0)
     stage.make_bad("n20", gravity=2.2)
     stage.tick(8)

@@ -9,13 +9,13 @@ from state import action as cmd, governor_inputs as inputs
 from state.action import ApplyParameters, ExemptionKind, IsolateNode, Reply, RestoreNode
 from state.exit_codes import CheckStatus, ExitCode, Outcome
 from state.governor_inputs import Answer
-from state.healing import HealingPolicy
 from state.journal.journal import restored
 from state.journal.records import NodeStatus
 from state.journal.replay import COMMANDS_KEPT
 from state.machine.event import EventKind as E, Phase
 from state.nodes.guards.guards import Guard
 from state.nodes.isolation import IsolationPolicy
+from state.qecs.declarations import ClusterPolicy
 
 QUICK = IsolationPolicy(probation_ticks=5, backoff_base_s=10.0, backoff_jitter=0.0, ttl_s=60.0)
 WEEK_S = 7 * 24 * 3600.0
@@ -32,7 +32,7 @@ def governing(*shape, policy=QUICK, **options):
 
 def on_trial():
     """In HEALING, the change applied."""
-    stage = governing(healing=HealingPolicy(holdoff_s=0.0))
+    stage = governing(healing=ClusterPolicy(holdoff_s=0.0))
     stage.tick(60)
     stage.unhealthy, stage.kpis["action_cost"] = ("action_cost",), 0.08
     stage.until(E.TRIAL_APPLIED)
@@ -304,7 +304,7 @@ def test_a_paused_controller_stays_paused_over_a_restart():
 def test_phases_that_cannot_be_paused():
     """A pause is refused before the start, in Phase IV and its corrections, and after the end."""
     refused(Stage().command(cmd.Pause(60.0)), "the controller cannot be paused in IDLE")
-    stage = governed(healing=HealingPolicy(holdoff_s=0.0))
+    stage = governed(healing=ClusterPolicy(holdoff_s=0.0))
     stage.tick(60)
     stage.submit(inputs.WindowEnded())
     refused(stage.command(cmd.Pause(60.0)), "the controller cannot be paused in PHASE_IV")

@@ -9,17 +9,17 @@ from governor_stage import governing as governed
 from metrics.haru.plant_model import Environment
 from metrics.parameters import Parameters
 from state import action as cmd, governor_inputs as inputs
-from state.healing import HealingPolicy
 from state.journal import records as proposal_record
 from state.journal.journal import Journal, recover, restored
 from state.journal.records import FORECAST, GRAY_BOX, ProposalStatus
 from state.journal.replay import apply
 from state.machine.event import Event, EventKind as E, Phase
 from state.nodes.isolation import IsolationPolicy
+from state.qecs.declarations import ClusterPolicy
 
 IN_FORCE = Parameters().as_dict()
 QUICK = IsolationPolicy(probation_ticks=5, backoff_base_s=10.0, ttl_s=60.0)
-BY_HAND = HealingPolicy(enabled=False, holdoff_s=0.0)
+BY_HAND = ClusterPolicy(enabled=False, holdoff_s=0.0)
 DETUNED = Environment(frequency_spread=0.15**2 + 0.0023, typical_spread=0.15**2 + 0.0023)
 OUTDATED = "it is based on parameters that have changed since: lambda1 is 0.4, was 0.3"
 DRIFTED = Environment(frequency_spread=0.15**2, typical_spread=0.15**2)
@@ -220,7 +220,7 @@ def test_a_snapshot_holds_the_proposals_in_their_order(tmp_path):
 
 def test_an_approved_change_waits_while_a_guard_forbids_it():
     """The refusal of the trial names the proposal."""
-    stage = governing(HealingPolicy(enabled=False, holdoff_s=60.0))
+    stage = governing(ClusterPolicy(enabled=False, holdoff_s=60.0))
     stage.make_bad("n3")
     stage.until(E.ISOLATION_VERIFIED)
     write(stage)

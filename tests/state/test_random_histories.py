@@ -20,12 +20,12 @@ from state import action as cmd, governor_inputs as inputs
 from state.action import ApplyParameters, ExemptionKind, Reply
 from state.exit_codes import CheckStatus
 from state.governor import DOUBTS
-from state.healing import HealingPolicy
 from state.healing.pending_writes import LATE_MAX_S
 from state.journal.records import POLICY
 from state.machine.event import EventKind as E, Phase
 from state.nodes.guards.guards import Guard
 from state.nodes.isolation import IsolationPolicy
+from state.qecs.declarations import ClusterPolicy
 
 HISTORIES = int(os.environ.get("HISTORIES", "60"))
 # Everything happens within a few ticks, so that a short history meets it.
@@ -46,7 +46,7 @@ HASTY = IsolationPolicy(
     storm_cooldown_s=4.0,
     doubt_ticks=2,
 )
-HEALING = HealingPolicy(
+HEALING = ClusterPolicy(
     trigger_ticks=2, baseline_ticks=2, settle_ticks=1, measure_ticks=2, holdoff_s=3.0, trials_max=2, verify_s=2.0
 )
 STARTING = {E.ISOLATION_INTENDED, E.RESTORATION_INTENDED, E.TRIAL_STARTED}

@@ -11,8 +11,8 @@ from controller.runtime.clock import VirtualClock
 from controller.views.status import daemon_status, servers as server_views
 from metrics.fleet.assessor import FleetAssessor
 from state.governor import GovernorSettings
-from state.healing import HealingPolicy
 from state.nodes.isolation import IsolationPolicy
+from state.qecs.declarations import ClusterPolicy
 from testbed.simulated.loop_stage import START_PHASES, LoopStage
 
 
@@ -32,7 +32,7 @@ class FleetStage(LoopStage):
         self.policy = IsolationPolicy(**{"judges_benefit": True, **(policy or {})})
         own_policy = None if own is None else lambda name, _: replace(self.policy, **own.get(name, {}))
         settings = GovernorSettings(
-            self.policy, HealingPolicy(enabled=False), dry_run=dry_run, daemon=True, own_isolation=own_policy
+            self.policy, ClusterPolicy(enabled=False), dry_run=dry_run, daemon=True, own_isolation=own_policy
         )
         clock = VirtualClock()
         self.plant = plant or VirtualFleet(clock, services or ["shop"], size, services=bool(services), **fleet)

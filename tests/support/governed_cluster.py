@@ -14,9 +14,9 @@ from state.action import ApplyParameters, IsolateNode, Reply, RestoreNode
 from state.exit_codes import CheckResult, CheckStatus, PhaseResult
 from state.governor import Governor, GovernorSettings
 from state.governor_inputs import Assessed, PhaseEnded, Replied, Started
-from state.healing import HealingPolicy
 from state.machine.event import Phase
 from state.nodes.isolation import IsolationPolicy
+from state.qecs.declarations import ClusterPolicy
 
 
 class GovernedCluster:
@@ -31,7 +31,7 @@ class GovernedCluster:
     def __init__(self, nodes=50, seed=0, healing=None):
         self.cluster = Cluster(nodes, seed=seed)
         self.topology = Topology(self.cluster.node_ids, self.cluster.cluster_ids, self.cluster.cluster_of)
-        self.governor = Governor(GovernorSettings(IsolationPolicy(), healing or HealingPolicy(), daemon=True))
+        self.governor = Governor(GovernorSettings(IsolationPolicy(), healing or ClusterPolicy(), daemon=True))
         self.events, self.snapshots, self.assessment = [], [], None
         self.refusals = []
         self._assessor = Assessor()

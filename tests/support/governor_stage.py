@@ -20,12 +20,12 @@ from state.action import ApplyParameters, IsolateNode, Reply, RestoreNode
 from state.exit_codes import CheckResult, CheckStatus, PhaseResult
 from state.governor import Governor, GovernorSettings
 from state.governor_inputs import Assessed, Commanded, PhaseEnded, Replied, Restarted, Started
-from state.healing import HealingPolicy
 from state.journal.records import DurableState
 from state.journal.replay import apply
 from state.machine.event import EventKind, Phase
 from state.machine.state_machine import PhaseMachine
 from state.nodes.isolation import IsolationPolicy
+from state.qecs.declarations import ClusterPolicy
 from testbed.simulated.loop_stage import reread
 
 HEALTHY_GRAVITY = 0.2
@@ -105,7 +105,7 @@ class Stage:
     ):
         self.fleet = fleet
         self.policy = policy or IsolationPolicy()
-        self.settings = GovernorSettings(self.policy, healing or HealingPolicy(), **settings)
+        self.settings = GovernorSettings(self.policy, healing or ClusterPolicy(), **settings)
         self.governor = Governor(self.settings)
         self.shadow = DurableState(PhaseMachine(daemon=self.settings.daemon))
         self.capabilities = capabilities

@@ -33,7 +33,7 @@ _FORKS.set_forkserver_preload(
         "controller.views.report.plots",
         "metrics.cluster_assessor",
         "qecs.routes",
-        "state.healing.trials",
+        "state.healing.governance",
     ]
 )
 

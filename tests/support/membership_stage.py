@@ -17,9 +17,9 @@ from state.action import IsolateNode, Reply, RestoreNode
 from state.exit_codes import CheckResult, CheckStatus, PhaseResult
 from state.governor import Governor, GovernorSettings
 from state.governor_inputs import Assessed, PhaseEnded, Replied, Started
-from state.healing import HealingPolicy
 from state.machine.event import Event, EventKind, Phase
 from state.nodes.isolation import IsolationPolicy
+from state.qecs.declarations import ClusterPolicy
 
 Members = Mapping[str, tuple[str, str]]
 """What each node of the cluster is called, and in which cluster it is shown; who is not in it is not shown."""
@@ -48,7 +48,7 @@ class MembershipStage:
         clusters = [self.cluster.cluster_ids[c] for c in self.cluster.cluster_of.tolist()]
         pairs = zip(self.cluster.node_ids, clusters, strict=True)
         self.everybody: Members = {node: (node, cluster) for node, cluster in pairs}
-        self.governor = Governor(GovernorSettings(IsolationPolicy(), HealingPolicy()))
+        self.governor = Governor(GovernorSettings(IsolationPolicy(), ClusterPolicy()))
         self.assessor = Assessor()
         self.shown: dict[str, str] = {}
         self._lived = 0

@@ -5,12 +5,11 @@ from dataclasses import replace
 from governor_stage import Stage
 
 from metrics.haru.plant_model import Environment, predict
-from state.healing import HealingPolicy
-from state.healing.declarations import TUNABLE_KPIS, Limits
 from state.machine.event import Phase
+from state.qecs.declarations import TUNABLE_KPIS, ClusterLimits, ClusterPolicy
 
 CALM = Environment()
-BRIEF = HealingPolicy(
+BRIEF = ClusterPolicy(
     preventive=False, trigger_ticks=2, baseline_ticks=2, settle_ticks=2, measure_ticks=8, holdoff_s=0.0, verify_s=3.0
 )
 
@@ -35,5 +34,7 @@ class SteeredStage(Stage):
 
     def assessment(self):
         self.kpis |= predicted(self.environment, self.plant.parameters)
-        self.breached = self.unhealthy = tuple(name for name in TUNABLE_KPIS if Limits().excess(name, self.kpis[name]))
+        self.breached = self.unhealthy = tuple(
+            name for name in TUNABLE_KPIS if ClusterLimits().excess(name, self.kpis[name])
+        )
         return super().assessment()

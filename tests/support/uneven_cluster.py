@@ -13,12 +13,12 @@ from state.action import ApplyParameters, IsolateNode, Reply
 from state.exit_codes import CheckResult, CheckStatus, PhaseResult
 from state.governor import Governor, GovernorSettings
 from state.governor_inputs import Assessed, PhaseEnded, Replied, Restarted, Started
-from state.healing import HealingPolicy
 from state.journal.records import DurableState
 from state.journal.replay import replay
 from state.machine.event import Event, EventKind, Phase
 from state.machine.state_machine import PhaseMachine
 from state.nodes.isolation import IsolationPolicy
+from state.qecs.declarations import ClusterPolicy
 
 CAPABILITIES = frozenset({Capability.NODES, Capability.ISOLATE, Capability.PARAMETERS})
 
@@ -43,7 +43,7 @@ class UnevenCluster:
         self.parameters = Parameters()
         names = tuple(f"n{number}" for number in range(len(capacities)))
         self.topology = Topology(names, ("cluster",), np.zeros(len(names), np.int32))
-        self._settings = GovernorSettings(IsolationPolicy(), HealingPolicy(enabled=heals), daemon=True)
+        self._settings = GovernorSettings(IsolationPolicy(), ClusterPolicy(enabled=heals), daemon=True)
         self.governor = Governor(self._settings)
         self._assessor = Assessor()
         self._noise = np.random.default_rng(1)

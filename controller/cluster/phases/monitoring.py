@@ -28,8 +28,8 @@ from metrics.errors import IaceError, PlantError
 from metrics.export.snapshot import LEDGER_PREFIX, RepeatedChecks
 from metrics.kpi import KpiStatus
 from state.exit_codes import NO_RESULT, TAKEN_ON_TRUST, CheckResult, CheckStatus, PhaseResult
-from state.healing.gate import PLANT_SAFE_MIN
 from state.machine.event import Phase
+from state.qecs.gate import PLANT_SAFE_MIN
 
 ROUND_TICKS = 10  # between two rounds; fewer if they take longer than `ROUND_S`
 ROUND_S = 10.0

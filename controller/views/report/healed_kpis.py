@@ -7,9 +7,9 @@ from controller.views.report.run_record import RunRecord
 from controller.views.report.timeline import TrialSummary
 from metrics.kpi import KPI_LABELS, Kpi, KpiStatus
 from metrics.number_text import quantity
-from state.healing.declarations import DELTA_ENTROPY_MAX, SUPPLY_KPI
 from state.journal.records import ALPHA
 from state.machine.event import EventKind
+from state.qecs.declarations import DELTA_ENTROPY_MAX, SUPPLY_KPI
 
 TRIALS_MAX = 3
 

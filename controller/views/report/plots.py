@@ -20,8 +20,8 @@ from controller.views.report.run_summary import COUNTED, limit_text
 from controller.views.report.terms import PARAMETER_SYMBOLS
 from metrics.kpi import CATALOGUE, Kpi, KpiStatus, Side, shown
 from metrics.number_text import counted
-from state.healing.declarations import COUPLINGS
 from state.machine.event import EventKind, Phase
+from state.qecs.declarations import COUPLINGS
 
 if TYPE_CHECKING:
     from matplotlib.axes import Axes

@@ -35,10 +35,10 @@ from metrics.kpi import ERROR_RATIO, SLOW_RATIO, Kpi, KpiStatus, Side
 from metrics.number_text import counted, percent, quantity
 from state.exit_codes import CheckStatus, ExitCode, Outcome, PhaseResult
 from state.governor import Refusal
-from state.healing.declarations import SUPPLY_KPI, TUNABLE_KPIS
 from state.journal.records import ALPHA, POLICY
 from state.machine.event import EventKind, Phase
 from state.nodes.guards.guards import Guard
+from state.qecs.declarations import SUPPLY_KPI, TUNABLE_KPIS
 
 COUNTED = ("gravity_wells", "unseen_nodes")  # KPIs without a limit that count bad nodes
 FLEET_COUNTS = dict(zip(COUNTED, ("bad_servers", "servers_without_data"), strict=True))  # their names for operators

@@ -36,7 +36,7 @@ class TrialSummary:
     ended_at_s: float | None = None
     outcome: str = "open"  # "open", "kept", "rolled_back" or "rollback_failed"
     rollback_reason: str | None = None  # why it was rolled back, or None
-    # the diagnosed cause of the KPIs, with the evidence; see `state.healing.diagnosis`
+    # the diagnosed cause of the KPIs, with the evidence; see `state.qecs.diagnosis`
     diagnosis: Mapping[str, Any] | None = None
     steps: int = 1  # changes of the parameters; `after` has the last one
     without: Mapping[str, float] | None = None  # the model's estimate of `measured` without the trial

@@ -105,7 +105,7 @@ def _environment(status: DaemonStatus) -> Iterator[str]:
     if environment is None:
         yield "the environment is not identified: that needs all node signals, including `phase`, for some ticks"
     else:
-        from state.healing.diagnosis import moved  # noqa: PLC0415 - fleets do not load the model
+        from state.qecs.diagnosis import moved  # noqa: PLC0415 - fleets do not load the model
 
         yield f"identified environment: {', '.join(moved(environment)) or 'as in a healthy cluster'}"
 

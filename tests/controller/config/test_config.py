@@ -15,8 +15,8 @@ from controller.runtime.settings_section import as_table
 from metrics.errors import ConfigInvalidError
 from metrics.gravity.node_comparison import GRAVITY_CRITICAL
 from metrics.kpi import CATALOGUE
-from state.healing import HealingPolicy
 from state.nodes.isolation import IsolationPolicy, Mode
+from state.qecs.declarations import ClusterPolicy
 from testbed.repository import DOCS
 
 
@@ -308,7 +308,7 @@ def test_defaults_equal_those_of_the_policies():
     assert config == Config()
     settings = governor_settings(config, dry_run=False, daemon=False)
     assert settings.isolation == IsolationPolicy()
-    assert settings.healing == HealingPolicy()
+    assert settings.healing == ClusterPolicy()
     assert config.gravity.critical == GRAVITY_CRITICAL
     assert config.catalogue() == dict(CATALOGUE)
 

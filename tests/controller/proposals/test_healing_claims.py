@@ -10,15 +10,15 @@ from controller.proposals.predicted_effects import predicted
 from controller.views.report.healed_kpis import healing_result
 from controller.views.report.run_summary import advice
 from metrics.parameters import Parameters
-from state.healing.declarations import Limits
 from state.healing.window import figures
 from state.machine.event import EventKind as E
+from state.qecs.declarations import ClusterLimits
 
 HEALED = Parameters(0.55, 0.64)
 
 
 def window(gas, action_cost):
-    means = figures({"coherence": 0.95, "gas": gas, "action_cost": action_cost, "delta_entropy": 0.0}, Limits())
+    means = figures({"coherence": 0.95, "gas": gas, "action_cost": action_cost, "delta_entropy": 0.0}, ClusterLimits())
     return means | {f"{name}_se": 0.001 for name in means} | {"ticks": 40}
 
 

@@ -91,7 +91,7 @@ def test_an_approved_proposal_heals_the_plant(governed, capsys):
     assert document["conditions"] == Parameters().as_dict()
     assert document["commands"][0]["command"] == f'iace proposals approve {document["id"]} --reason "as proposed"'
     assert governed.decide(document["id"]).accepted
-    with mock.patch.dict("state.healing.gate.PLANT_SAFE_MIN", clear=True):  # as if no KPI explained its safe mode
+    with mock.patch.dict("state.qecs.gate.PLANT_SAFE_MIN", clear=True):  # as if no KPI explained its safe mode
         governed.ticks(2)
     refusals = governed.daemon.explain(document["id"])["not_done"]
     assert {item["rule"] for item in refusals} == {"heal"}

@@ -206,6 +206,6 @@ def test_a_trial_on_a_wrong_model_is_found(monkeypatch):
     """A wrong model leads to a trial only if nothing checks whether it explains the present."""
     monkeypatch.setattr("controller.simulation.runner.Assessor", WrongModel)
     assert run(MASS).violation is None
-    monkeypatch.setattr("state.healing.planner.contradicted", lambda *_: None)
-    monkeypatch.setattr("state.healing.expectations._Measurement.error", np.ones(3))
+    monkeypatch.setattr("state.qecs.strategies.preventive.contradicted", lambda *_: None)
+    monkeypatch.setattr("state.qecs.expectations._Measurement.error", np.ones(3))
     assert run(MASS).violation.invariant == "trials_use_a_current_model"

@@ -10,9 +10,9 @@ from controller.simulation.evidence import EvidenceRecord, TickView, ViolatedErr
 from controller.simulation.world import reading_of
 from metrics.observation import ClusterId, NodeId, Topology
 from metrics.parameters import Parameters
-from state.healing import HealingPolicy
 from state.machine.event import Event, EventKind as E
 from state.nodes.isolation import IsolationPolicy
+from state.qecs.declarations import ClusterPolicy
 
 BEFORE = Parameters()
 AFTER = Parameters(lambda1=BEFORE.lambda1 * 1.5)
@@ -23,7 +23,7 @@ class Stage:
 
     def __init__(self):
         self.core = SimpleNamespace(parameters=BEFORE, restarts=0)
-        self.checks = ParameterChecks(self.core, HealingPolicy())
+        self.checks = ParameterChecks(self.core, ClusterPolicy())
         self.trials = 0
 
     def start(self, old=BEFORE, new=AFTER, at_s=0.0):

@@ -8,7 +8,7 @@ import pytest
 from controller.config import loader
 from controller.config.policies import healing_policy
 from controller.views.report.event_text import sentence
-from state.healing.response_delay import find_response
+from state.healing.strategies.search.response_delay import find_response
 from state.healing.verdict import Verdict, without_chance_claim
 from state.healing.window import Comparison, Effect
 from state.journal.records import UNDO

@@ -6,9 +6,9 @@ import pytest
 from steered_stage import BRIEF, CALM, drift, predicted
 
 from metrics.parameters import Parameters
-from state.healing.declarations import Limits
-from state.healing.expectations import Expectations
-from state.healing.steering import steer
+from state.qecs.declarations import ClusterLimits
+from state.qecs.expectations import Expectations
+from state.qecs.strategies.steering import steer
 
 USUAL = Parameters()
 
@@ -35,13 +35,13 @@ def shown(environment, parameters=USUAL, ticks=1, expectations=None, **measured)
 )
 def test_one_step_reaches_a_setting_that_holds_the_limits(environment, parameters):
     """The distance does not matter."""
-    assert Limits().violation(predicted(environment, parameters)) > 0.0
-    assert Limits().violation(predicted(environment, shown(environment, parameters).best())) == 0.0
+    assert ClusterLimits().violation(predicted(environment, parameters)) > 0.0
+    assert ClusterLimits().violation(predicted(environment, shown(environment, parameters).best())) == 0.0
 
 
 def test_the_configured_limits_count():
     """A stricter limit of GAS asks for stronger couplings."""
-    strict = Expectations(replace(BRIEF, limits=Limits(gas=0.975)))
+    strict = Expectations(replace(BRIEF, limits=ClusterLimits(gas=0.975)))
     assert (
         predicted(drift(0.1), shown(drift(0.1), expectations=strict).best())["gas"]
         > predicted(drift(0.1), shown(drift(0.1)).best())["gas"]

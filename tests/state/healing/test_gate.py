@@ -10,10 +10,12 @@ from steered_stage import BRIEF, CALM, SteeredStage, drift
 from metrics.parameters import Parameters
 from state.action import Refusal
 from state.governor_inputs import Assessed
-from state.healing import HealingPolicy
-from state.healing.gate import Need, TrialGate
+from state.healing.strategy import Need
 from state.machine.event import EventKind, Phase
 from state.nodes.guards.guards import Guard
+from state.qecs.declarations import ClusterPolicy
+from state.qecs.gate import TrialGate
+from state.qecs.system import ClusterHealing
 
 NOW_S = 1000.0
 USUAL = Parameters()
@@ -21,14 +23,12 @@ USUAL = Parameters()
 
 def forbidding_guard(*, shown=(), durable=(), refused_by=None, parameters=USUAL, stopped_by=None, doubted=False):
     """The guard that forbids a trial after a single tick, or None."""
-    stage, gate = Stage(), TrialGate(HealingPolicy(), 1.5)
+    stage, system = Stage(), ClusterHealing(ClusterPolicy(), 1.5)
     vars(stage).update(shown, now_s=NOW_S)
-    if doubted:
-        gate.doubt(stage.assessment())
-    gate.count(stage.assessment())
-    gate.note_refusals([Refusal("isolate", refused_by, "n0", 1.0, 0.0, NOW_S)] if refused_by else [])
-    state = replace(stage.state, **dict(durable))
-    refusal = gate.forbid(state, Assessed(stage.assessment(), parameters), stopped_by, Need(("gas",)))
+    tick = Assessed(stage.assessment(), parameters)
+    system.count(tick, doubted=doubted, is_searching=False)
+    system.note_refusals([Refusal("isolate", refused_by, "n0", 1.0, 0.0, NOW_S)] if refused_by else [])
+    refusal = system.forbid(replace(stage.state, **dict(durable)), tick, stopped_by, Need(("gas",)))
     return refusal and refusal.guard
 
 
@@ -84,7 +84,7 @@ def test_the_guard_exhausted_pauses_the_search():
 )
 def test_how_soon_a_broken_limit_needs_healing(environment, values, ticks):
     """Until it is persistent, that depends on the model."""
-    stage, gate, needs = Stage(), TrialGate(HealingPolicy(preventive=False), 1.5), []
+    stage, gate, needs = Stage(), TrialGate(ClusterPolicy(preventive=False), 1.5), []
     stage.environment, stage.breached = environment, ("gas",)
     for value in values:
         stage.kpis["gas"] = value

@@ -10,9 +10,8 @@ from metrics.kpi import CATALOGUE, KpiStatus
 from qecs.cluster import Cluster
 from qecs.faults import Fault
 from qecs.scenario import load_scenario
-from state.healing import HealingPolicy
-from state.healing.declarations import Limits
 from state.machine.event import EventKind
+from state.qecs.declarations import ClusterLimits, ClusterPolicy
 from testbed.cluster.physics import Physics
 
 WARM_UP_TICKS, FAULT_TICKS, JUDGED_TICKS = 80, 240, 40
@@ -73,7 +72,7 @@ def test_the_named_parameter_is_what_heals(scenario, seed):
 def test_a_strong_drift_does_not_collapse_a_cluster_that_differs_from_the_model(channels, physics):
     """By the cluster's own figures, healing removes most of the violation that the same cluster has without it."""
     with physics.in_force():
-        governed, alone = GovernedCluster(seed=3, healing=HealingPolicy(preventive=False)), Cluster(50, seed=3)
+        governed, alone = GovernedCluster(seed=3, healing=ClusterPolicy(preventive=False)), Cluster(50, seed=3)
         governed.run(WARM_UP_TICKS)
         governed.inject(kind="drift", channels=channels)
         governed.run(120)
@@ -82,7 +81,8 @@ def test_a_strong_drift_does_not_collapse_a_cluster_that_differs_from_the_model(
         alone.inject(*governed.cluster.faults)
         unhealed = [alone.step() for _ in range(120)]
     with_healing, without = (
-        sum(Limits().violation(tick.kpis) for tick in ticks[-JUDGED_TICKS:]) for ticks in (governed.snapshots, unhealed)
+        sum(ClusterLimits().violation(tick.kpis) for tick in ticks[-JUDGED_TICKS:])
+        for ticks in (governed.snapshots, unhealed)
     )
     assert with_healing < 0.25 * without
     assert len(governed.of_kind(EventKind.TRIAL_APPLIED)) <= 10

@@ -11,13 +11,14 @@ from metrics.haru.plant_model import Bias, Environment, predict
 from metrics.kpi import CATALOGUE
 from metrics.parameters import Parameters
 from state.governor_inputs import Assessed
-from state.healing import HealingPolicy
-from state.healing.diagnosis import diagnose
-from state.healing.gate import Need, TrialGate
+from state.healing.strategy import Need
 from state.journal.records import ALPHA, GRAY_BOX, IMPROVEMENT
 from state.machine.event import EventKind as E
+from state.qecs.declarations import ClusterPolicy
+from state.qecs.diagnosis import diagnose
+from state.qecs.gate import TrialGate
 
-POLICY = HealingPolicy()
+POLICY = ClusterPolicy()
 CALM = Environment()
 DETUNED = replace(CALM, frequency_spread=0.15**2 + 0.0023, typical_spread=0.15**2 + 0.0023)
 UNEVEN = replace(CALM, frequency_spread=0.12**2, typical_spread=0.12**2)

@@ -9,16 +9,16 @@ import pytest
 
 from metrics.parameters import Parameters
 from state.governor_inputs import WindowClosing
-from state.healing import HealingPolicy
 from state.healing.declarations import Role
-from state.healing.small_steps import Lever, first_guess, nearby, step_towards, steps_between
+from state.healing.strategies.search.small_steps import Lever, first_guess, nearby, step_towards, steps_between
 from state.machine.event import EventKind as E
+from state.qecs.declarations import ClusterPolicy
 from testbed.cluster.governed_kpis import GovernedKpis
 from testbed.cluster.toy_servers import FAULT_TICK, Dynamics, ToyServer, Trouble
 
 USUAL = Parameters()
-POLICY = HealingPolicy(preventive=False)
-WITH_ALPHA = replace(POLICY, search_alpha=True, alpha_every_s=0.0)
+POLICY = ClusterPolicy(preventive=False)
+WITH_ALPHA = replace(POLICY, searches_slow=True, slow_every_s=0.0)
 STRONGER = Dynamics(Parameters(0.6, 0.7), published=("gas",))
 NO_EFFECT = replace(STRONGER, trouble=Trouble.LASTING)
 COUPLINGS = Lever.of(POLICY, USUAL)

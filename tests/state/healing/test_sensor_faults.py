@@ -7,8 +7,8 @@ from governed_cluster import GovernedCluster
 from steered_stage import CALM, SteeredStage, drift
 
 from metrics.parameters import Parameters
-from state.healing import HealingPolicy
 from state.machine.event import EventKind as E
+from state.qecs.declarations import ClusterPolicy
 
 
 class ServedStage(SteeredStage):
@@ -56,7 +56,7 @@ def test_a_misled_model_does_not_give_up_a_setting_that_works(doubt):
 
 
 def with_bad_sensors(kind, count):
-    governed = GovernedCluster(seed=5, healing=HealingPolicy(preventive=False))
+    governed = GovernedCluster(seed=5, healing=ClusterPolicy(preventive=False))
     governed.run(60)
     governed.inject(kind=kind, count=count, magnitude=1.2)
     return governed

@@ -11,18 +11,18 @@ from metrics.parameters import Parameters
 from state.action import ApplyParameters, DecideProposal, Reply
 from state.exit_codes import ExitCode, Outcome
 from state.governor_inputs import CorrectionsOpened, Ended, InvariantBroken, ProposalWritten, WindowClosing, WindowEnded
-from state.healing import HealingPolicy
-from state.healing.experience import response_ticks_max
+from state.healing.delay import response_ticks_max
 from state.healing.pending_writes import LATE_MAX_S
 from state.healing.window import Effect, Window, compare, t_quantile
 from state.machine.event import EventKind as E, Phase
 from state.nodes.guards.guards import Guard
+from state.qecs.declarations import ClusterLimits, ClusterPolicy
 
 DEFAULT = Parameters()
 BOTH_UP = Parameters(lambda1=0.45, lambda2=0.525)
 FIRST_STEP = Parameters(lambda1=0.349, lambda2=0.407)  # of the search, which is small for a slight violation
-QUICK = HealingPolicy(settle_ticks=2, measure_ticks=5, holdoff_s=0.0, trials_max=3)
-LATEST = response_ticks_max(HealingPolicy())  # for which a trial waits while the system shows no response
+QUICK = ClusterPolicy(settle_ticks=2, measure_ticks=5, holdoff_s=0.0, trials_max=3)
+LATEST = response_ticks_max(ClusterPolicy())  # for which a trial waits while the system shows no response
 BREACH = InvariantBroken("quorum_holds", "c0 keeps 2")
 
 
@@ -95,7 +95,7 @@ def test_a_trial_is_proposed_journaled_applied_and_read_back():
 @pytest.mark.parametrize(("nodes", "clusters", "delay_s"), [(50, 7, 60.0), (200, 20, 1.0)])
 def test_an_isolation_delays_trials_in_small_plants(nodes, clusters, delay_s):
     """KPIs are means: one of 50 nodes affects them, so its isolation must settle first; one of 200 does not."""
-    stage = ailing(nodes, clusters, healing=HealingPolicy(holdoff_s=60.0))
+    stage = ailing(nodes, clusters, healing=ClusterPolicy(holdoff_s=60.0))
     stage.unhealthy = ()
     stage.isolate("n3")
     since_s = stage.now_s
@@ -223,7 +223,7 @@ def test_a_healed_cluster_forgets_its_failures():
 
 def test_trials_are_rationed():
     """When the bucket of trials is empty the next one waits until there is one in it."""
-    stage = on_trial(HealingPolicy(settle_ticks=2, measure_ticks=5, holdoff_s=0.0, burst=1.0, per_hour=36.0))
+    stage = on_trial(ClusterPolicy(settle_ticks=2, measure_ticks=5, holdoff_s=0.0, burst=1.0, per_hour=36.0))
     first_s = stage.of(E.TRIAL_STARTED)[0].at_s
     with_cost(stage, 0.09, E.TRIAL_ROLLED_BACK)
     stage.until(E.TRIAL_STARTED)
@@ -313,7 +313,7 @@ def test_unknown_kpis_end_a_trial_in_time(known_ticks, ticks):
     ("options", "shown", "guard"),
     [
         ({}, {"unhealthy": ()}, None),
-        ({"healing": HealingPolicy(enabled=False)}, {}, None),
+        ({"healing": ClusterPolicy(enabled=False)}, {}, None),
         ({"dry_run": True}, {}, Guard.DRY_RUN),
         ({"capabilities": frozenset({Capability.NODES, Capability.ISOLATE})}, {}, Guard.CAPABILITY),
         ({}, {"shows_parameters": False}, Guard.CAPABILITY),
@@ -511,6 +511,7 @@ def test_bad_nodes_end_a_correction(bad):
 
 # --- the windows and their comparison
 
+LIMITS = ClusterLimits()
 GOOD = {"coherence": 0.95, "gas": 0.97, "action_cost": 0.03, "delta_entropy": 0.0}
 
 
@@ -524,12 +525,12 @@ BASELINE = measured(ticks=10) | {"objective_se": 0.005, "violation_se": 0.004}
 
 def test_a_window_measures_its_latest_known_ticks():
     """Means and errors of J without ΔΛ, of the violation and of the KPIs; unknown values are no sample."""
-    window = Window(2)
+    window = Window(2, LIMITS)
     for unknown in (GOOD | {"gas": float("nan")}, GOOD | {"action_cost": float("inf")}, {"coherence": 0.95}):
-        window.add(unknown)
-    window.add(GOOD | {"delta_entropy": -0.002})
+        window.add(unknown, LIMITS.judged)
+    window.add(GOOD | {"delta_entropy": -0.002}, LIMITS.judged)
     assert (len(window), window.measure(2)) == (1, None)
-    window.add({"coherence": 0.85, "gas": 0.93, "action_cost": 0.09, "delta_entropy": 0.0})
+    window.add({"coherence": 0.85, "gas": 0.93, "action_cost": 0.09, "delta_entropy": 0.0}, LIMITS.judged)
     result = window.measure(2)
     assert result["objective"] == pytest.approx((0.03 + 0.01 + 0.09 + 0.05 + 0.02) / 2)
     assert result["violation"] == pytest.approx((0.05 + 0.02 + 0.04) / 2)
@@ -537,10 +538,10 @@ def test_a_window_measures_its_latest_known_ticks():
     errors = [result[f"{name}_se"] for name in ("objective", "violation", "coherence", "gas")]
     assert errors == pytest.approx([0.06, 0.055, 0.05, 0.02])
     assert window.measure(1)["coherence"] == pytest.approx(0.85)
-    window.add({})
-    window.add({})
+    window.add({}, LIMITS.judged)
+    window.add({}, LIMITS.judged)
     assert window.measure(2) is not None
-    window.add({})
+    window.add({}, LIMITS.judged)
     assert window.measure(2) is None  # at most as many ticks may be unknown as are known
 
 
@@ -557,7 +558,7 @@ def test_a_window_measures_its_latest_known_ticks():
 )
 def test_effects_must_exceed_the_noise(objective, violation, expected):
     """A change of the violation counts if it exceeds the minimum effect and the noise, by the t-test."""
-    assert compare(BASELINE, measured(objective, violation), HealingPolicy()).effect is expected
+    assert compare(BASELINE, measured(objective, violation), ClusterPolicy()).effect is expected
 
 
 @pytest.mark.parametrize(
@@ -571,7 +572,7 @@ def test_effects_must_exceed_the_noise(objective, violation, expected):
 )
 def test_significance_depends_on_level_and_samples(violation, ticks, policy, expected):
     """The same figures may be significant or not."""
-    assert compare(BASELINE, measured(0.09, violation, ticks=ticks), HealingPolicy(**policy)).effect is expected
+    assert compare(BASELINE, measured(0.09, violation, ticks=ticks), ClusterPolicy(**policy)).effect is expected
 
 
 @pytest.mark.parametrize(
@@ -587,8 +588,8 @@ def test_significance_depends_on_level_and_samples(violation, ticks, policy, exp
 def test_higher_cost_within_the_limits_is_worse(objective, violation, effect, if_saving):
     """If nothing was violated, the objective must not rise, and for a saving it must fall by more than the noise."""
     before, after = measured(0.040, 0.0, error=0.001), measured(objective, violation, error=0.001)
-    assert compare(before, after, HealingPolicy()).effect is effect
-    assert compare(before, after, HealingPolicy(), saving=True).effect is if_saving
+    assert compare(before, after, ClusterPolicy()).effect is effect
+    assert compare(before, after, ClusterPolicy(), "objective").effect is if_saving
 
 
 @pytest.mark.parametrize(

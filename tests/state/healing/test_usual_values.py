@@ -9,11 +9,11 @@ from steered_stage import SteeredStage, drift
 from metrics.haru.plant_model import Environment
 from metrics.parameters import Parameters
 from state.action import Pause
-from state.healing import HealingPolicy
 from state.healing.pending_writes import LATE_MAX_S
-from state.healing.usual_values import usual_values
+from state.healing.strategies.restore import usual_values
 from state.journal.journal import restored
 from state.machine.event import EventKind as E
+from state.qecs.declarations import ClusterPolicy
 
 CALM = Environment()
 DRIFTED = replace(CALM, frequency_spread=0.15**2, typical_spread=0.15**2, cluster_spread=0.06**2)
@@ -32,7 +32,7 @@ def heal(stage, environment=DRIFTED):
 
 @pytest.fixture
 def stage():
-    stage = governing(nodes=50, clusters=7, healing=HealingPolicy(preventive=False))
+    stage = governing(nodes=50, clusters=7, healing=ClusterPolicy(preventive=False))
     stage.environment = CALM
     stage.tick(60)
     return stage

@@ -3,12 +3,13 @@
 import pytest
 
 from metrics.parameters import Parameters
-from state.healing import HealingPolicy
-from state.healing.usual_values import usual_values
-from state.healing.verdict import judge
+from state.healing.strategies.restore import usual_values
+from state.healing.trial import OpenTrial
+from state.healing.verdict import Claim, Support, judge
 from state.healing.window import Effect
 from state.journal.records import GRAY_BOX, DurableState, Trial, TunedParameter
 from state.machine.state_machine import PhaseMachine
+from state.qecs.declarations import ClusterPolicy
 
 
 def window(violation, objective):
@@ -22,8 +23,9 @@ def window(violation, objective):
 )
 def test_a_worse_trial_with_broken_limits_is_rolled_back_whatever_the_model_says(violation, model_agrees, is_kept):
     """The model may only excuse a higher cost."""
-    trial = Trial(1, "trial-1", {"lambda1": 1.0}, {"lambda1": 2.0}, GRAY_BOX, {}, 0.0)
-    verdict = judge(HealingPolicy(), trial, window(0.0, 1.0), window(violation, 2.0), model_agrees=model_agrees)
+    trial = OpenTrial(Trial(1, "trial-1", {"lambda1": 1.0}, {"lambda1": 2.0}, GRAY_BOX, {}, 0.0))
+    claim = Claim(support=Support.EXPECTED if model_agrees else Support.NONE)
+    verdict = judge(ClusterPolicy(), trial, claim, window(0.0, 1.0), window(violation, 2.0))
     assert (verdict.comparison.effect, verdict.is_kept) == (Effect.WORSE, is_kept)
 
 

@@ -11,13 +11,13 @@ from metrics.observation import Capability, Topology
 from state import action as cmd, governor_inputs as inputs
 from state.action import ExemptionKind, IsolateNode, Reply, RestoreNode
 from state.exit_codes import CheckStatus
-from state.healing import HealingPolicy
 from state.journal.records import NodeStatus
 from state.machine.event import EventKind as E, Phase
 from state.nodes.evidence.confirmation import PATIENCE_TICKS, Confirmation
 from state.nodes.evidence.doubts import suspect_nodes
 from state.nodes.guards.guards import Guard
 from state.nodes.isolation import IsolationPolicy
+from state.qecs.declarations import ClusterPolicy
 
 QUICK = IsolationPolicy(
     probation_ticks=5, backoff_base_s=10.0, backoff_jitter=0.0, ttl_s=60.0, forgive_s=30.0, flap_offences=3
@@ -184,7 +184,7 @@ def in_pause(stage):
 @pytest.mark.parametrize("enter", [in_hold, in_phase_iv, in_trial, in_pause])
 def test_isolated_nodes_stay_isolated_in_static_phases(enter):
     """Time limits are renewed with and without evidence, and no node returns."""
-    healing = HealingPolicy(holdoff_s=0.0, settle_ticks=200, measure_ticks=200)
+    healing = ClusterPolicy(holdoff_s=0.0, settle_ticks=200, measure_ticks=200)
     stage = governing(policy=IsolationPolicy(backoff_jitter=0.0, ttl_s=200.0), healing=healing).isolate()
     stage.make_good("n0")
     stage.tick(20)

@@ -7,8 +7,8 @@ Source: docs/reference/model.md section 6.
 """
 
 from metrics.parameters import Parameters
-from state.healing.experience import STAY_SAMPLES
-from state.healing.search_course import (
+from state.healing.delay import STAY_SAMPLES
+from state.healing.strategies.search.course import (
     CHECK_STEPS,
     CHECKS_MAX,
     CLEAR_CHANCE,
@@ -18,8 +18,8 @@ from state.healing.search_course import (
     STEP_BACK_OVER,
     TOWARDS_BEST,
     Course,
-    Step,
 )
+from state.healing.strategy import Step
 
 STAY_SAMPLES_MAX = 2 * STAY_SAMPLES  # at a setting with a result that is still open
 PROOF_SAMPLES = 12  # at the best setting, before a check that has proven nothing is repeated
@@ -108,7 +108,7 @@ class Walk:
         course, reach = self._course, self._course.reach
         is_wrong_way = course.review_guess(best)
         guess = course.lever.moved(present, course.guesses[0])
-        # In a collapse, phases that almost lock cost even more than those that slip, so the first steps show no gain.
+        # In a collapse, a cost may rise further before the system recovers, so the first steps show no gain.
         is_collapse = course.lever.has_guesses and course.worst_violation > COLLAPSE_VIOLATION
         course.is_opening &= is_collapse and not is_wrong_way and guess != present
         if course.is_opening and not is_healthy:

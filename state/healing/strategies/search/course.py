@@ -8,9 +8,9 @@ from typing import NamedTuple
 from metrics.parameters import Parameters
 from state.healing import HealingPolicy
 from state.healing.declarations import STEP_FACTOR
-from state.healing.experience import Experience
-from state.healing.search_evidence import SearchEvidence
-from state.healing.small_steps import (
+from state.healing.strategies.search.evidence import SearchEvidence
+from state.healing.strategies.search.experience import Experience
+from state.healing.strategies.search.small_steps import (
     GUESS_DISTANCE_MIN,
     Lever,
     distances,
@@ -35,13 +35,6 @@ NOTHING_BETTER = "no setting that was tried did better than the earlier values"
 TOWARDS_BEST = "towards the best setting so far"
 STEP_BACK = "a step back shows whether the parameters are the cause"
 STEP_BACK_OVER = "the step back is over"
-
-
-class Step(NamedTuple):
-    """The next values of a trial; None if it should be rolled back."""
-
-    parameters: Parameters | None
-    reason: str
 
 
 class Allowance(NamedTuple):

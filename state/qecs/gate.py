@@ -1,4 +1,4 @@
-"""Decides whether the KPIs need healing, and which guard forbids a trial now.
+"""Decides whether the KPIs need healing, and what in a QECS cluster forbids a trial now.
 
 Healing is needed if a KPI is persistently outside its limit. It is needed sooner if the identified environment explains
 the problem, which single bad nodes and noise seldom do, and immediately if the cluster is about to collapse.
@@ -9,8 +9,8 @@ guard keeps in service, or for a cluster that is out of step as a whole.
 
 import math
 from collections import deque
-from collections.abc import Iterable
-from dataclasses import dataclass, replace
+from collections.abc import Iterable, Iterator
+from dataclasses import replace
 from itertools import chain
 
 import numpy as np
@@ -23,12 +23,12 @@ from metrics.kpi import KpiStatus
 from metrics.parameters import Parameters
 from state.action import Refusal
 from state.governor_inputs import Assessed
-from state.healing import HealingPolicy
-from state.healing.declarations import SMOOTHING_TICKS, TUNABLE_KPIS
-from state.healing.other_writers import RESETS_MAX, recent_resets
+from state.healing.strategy import Need
+from state.healing.system import Check
 from state.journal.records import DurableState
 from state.nodes.evidence.bad_nodes import DRIFT_SPREAD
 from state.nodes.guards.guards import Guard
+from state.qecs.declarations import SMOOTHING_TICKS, TUNABLE_KPIS, ClusterPolicy
 
 CHANCE_VIOLATION = 0.3  # divided by the nodes: the noise of a healthy cluster can make the model predict as much
 COLLAPSE_VIOLATION = 0.1  # predicted; from this on healing does not wait for `trigger_ticks`
@@ -38,37 +38,7 @@ SUSPECT_SHARE = 0.75  # of the critical gravity, from which a node may be the ca
 DISTURBING_SHARE = 0.01  # of the nodes, if they left or returned; fewer move the mean KPIs by less than the noise
 DRIFT_S = 60.0  # how long a drift of the environment is remembered, because the spread of the nodes fluctuates
 PLANT_SAFE_MIN = {"gas": 0.90, "rsi": 0.65}  # below either, a QECS cluster reports its own safe mode
-OTHER_WRITER = "other_writer"  # the guard
 OUTSIDE = (KpiStatus.WARNING, KpiStatus.CRITICAL)
-
-
-@dataclass(frozen=True, slots=True)
-class Need:
-    """Why a trial is needed.
-
-    Attributes:
-        breached: KPIs outside their limits.
-        heading: KPIs close to their limits, or forecast to leave them.
-        modelled: the identified environment explains it.
-        proposal: the approved proposal that asks for it.
-        is_by_model: whether a model, if there is one, chooses the values.
-    """
-
-    breached: tuple[str, ...] = ()
-    heading: tuple[str, ...] = ()
-    modelled: bool = False
-    proposal: str | None = None
-    is_by_model: bool = True
-
-    @property
-    def kpis(self) -> tuple[str, ...]:
-        """All KPIs that need it."""
-        return *self.breached, *self.heading
-
-    @property
-    def subject(self) -> str:
-        """What needs it, for refusals."""
-        return self.proposal or ",".join(self.kpis)
 
 
 class TrialGate:
@@ -83,7 +53,7 @@ class TrialGate:
         is_model_checked: whether the model has ever been compared with a measurement.
     """
 
-    def __init__(self, policy: HealingPolicy, gravity_critical: float) -> None:
+    def __init__(self, policy: ClusterPolicy, gravity_critical: float) -> None:
         self.awaiting_isolation: dict[str, str] = {}
         self.is_model_checked = False
         self._policy = policy
@@ -186,46 +156,33 @@ class TrialGate:
         has_recovered = ~active & findings.trusted & ~findings.above(self._gravity_critical)
         return int(np.count_nonzero(has_recovered)) > 1
 
-    def forbid(self, state: DurableState, tick: Assessed, forbidden_by: Guard | None, need: Need) -> Refusal | None:
-        """The first guard that forbids a trial now, or None if it may be made."""
+    def checks(self, state: DurableState, assessment: Assessment, need: Need) -> Iterator[Check]:
+        """The guards against a trial whose KPIs the nodes or the sensors have disturbed."""
         policy = self._policy
         now_s = self._now_s
-        assessment = tick.assessment
-        parameters = tick.parameters
+        disagreement = assessment.disagreement
+        yield Check(disagreement > DISAGREEMENT_NAMED, Guard.SENSORS, disagreement, DISAGREEMENT_NAMED)
+        yield Check(bool(self.awaiting_isolation), "gravity_well", len(self.awaiting_isolation), 0.0)
+        yield Check(bool(state.intents), Guard.IN_FLIGHT, len(state.intents), 0.0)
+        yield Check(_is_held_by_plant(assessment), "plant_safe_mode", 1.0, 0.0)
+        suspect_s = policy.suspect_s if self._suspect_since_s is None else now_s - self._suspect_since_s
+        yield Check(suspect_s < policy.suspect_s and not need.modelled, "suspect_node", suspect_s, policy.suspect_s)
         holdoff_s = min(policy.holdoff_s, policy.holdoff_model_s) if need.modelled else policy.holdoff_s
         quiet_s = self._quiet_s(state, assessment)
+        yield Check(quiet_s < holdoff_s, "holdoff", quiet_s, holdoff_s)
         # The KPIs are averages: doubtful ticks affect them for as long as nodes that left or returned.
         undoubted_s = now_s - self._doubted_at_s
-        suspect_s = policy.suspect_s if self._suspect_since_s is None else now_s - self._suspect_since_s
-        tokens = policy.tokens(state.trial_tokens, now_s - state.trial_tokens_at_s)
-        # Values of an earlier trial that show now would be taken for the owner's.
-        unseen_until_s = 0.0 if state.healing is None else state.healing.unseen_until_s
-        resets = 0 if need.proposal else recent_resets(state, policy, now_s)
-        # Each row: whether it forbids the trial, the guard, the observed value, and its limit.
-        guards: tuple[tuple[bool, str, float, float], ...] = (
-            (parameters is None, Guard.CAPABILITY, 0.0, 1.0),
-            (forbidden_by is not None, forbidden_by or "", 0.0, 1.0),
-            (assessment.disagreement > DISAGREEMENT_NAMED, Guard.SENSORS, assessment.disagreement, DISAGREEMENT_NAMED),
-            (bool(self.awaiting_isolation), "gravity_well", len(self.awaiting_isolation), 0.0),
-            (bool(state.intents), Guard.IN_FLIGHT, len(state.intents), 0.0),
-            (now_s < unseen_until_s, "unseen_change", now_s, unseen_until_s),
-            (resets >= RESETS_MAX, OTHER_WRITER, resets, RESETS_MAX),
-            (_is_held_by_plant(assessment), "plant_safe_mode", 1.0, 0.0),
-            (suspect_s < policy.suspect_s and not need.modelled, "suspect_node", suspect_s, policy.suspect_s),
-            (quiet_s < holdoff_s, "holdoff", quiet_s, holdoff_s),
-            (undoubted_s < policy.holdoff_s, "holdoff", undoubted_s, policy.holdoff_s),
-            (tokens < 1.0, Guard.RATE, tokens, 1.0),
-        )
-        for forbids, guard, observed, limit in guards:
-            if forbids:
-                return Refusal("heal", guard, need.subject, observed, limit, now_s)
+        yield Check(undoubted_s < policy.holdoff_s, "holdoff", undoubted_s, policy.holdoff_s)
+
+    def contradiction(self, tick: Assessed, need: Need) -> Refusal | None:
+        """The refusal of a trial whose values come from a model that does not explain the present."""
         # Steering corrects the model by measurements. Before the first one, and for a proposal, it must fit as it is.
         must_fit = need.is_by_model and (bool(need.proposal) or not self.is_model_checked)
-        contradiction = contradicted(assessment, parameters) if must_fit else None
+        contradiction = contradicted(tick.assessment, tick.parameters) if must_fit else None
         if contradiction is None:
             return None
         subject = need.proposal or contradiction.kpi
-        return Refusal("heal", "model_contradicted", subject, contradiction.error, contradiction.tolerated, now_s)
+        return Refusal("heal", "model_contradicted", subject, contradiction.error, contradiction.tolerated, self._now_s)
 
     def _quiet_s(self, state: DurableState, assessment: Assessment) -> float:
         """Time since the last disturbance; nodes that left or returned count only if there are enough of them."""

@@ -18,11 +18,10 @@ from metrics.haru.plant_model import Environment, Gains, Prediction, limited_gai
 from metrics.haru.tuning import is_throttled
 from metrics.observation import Floats
 from metrics.parameters import PARAMETER_BOUNDS, Parameters
-from state.healing import HealingPolicy
-from state.healing.declarations import COUPLINGS, TUNABLE_KPIS
-from state.healing.steady_environment import SteadyEnvironment
 from state.healing.window import Window
 from state.journal.records import Trial
+from state.qecs.declarations import COUPLINGS, TUNABLE_KPIS, ClusterPolicy
+from state.qecs.steady_environment import SteadyEnvironment
 
 GRID = np.round(np.geomspace(0.05, 1.0, 21), 2)  # the values of each coupling that are compared
 OPEN_LIMIT = PARAMETER_BOUNDS["action_cost_limit"][1]
@@ -62,7 +61,7 @@ class Expectations:
         environment: the average since it last changed; None without a model, and then nothing can be expected.
     """
 
-    def __init__(self, policy: HealingPolicy) -> None:
+    def __init__(self, policy: ClusterPolicy) -> None:
         self.environment: Environment | None = None
         self._policy = policy
         self._ticks = 0

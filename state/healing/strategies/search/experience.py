@@ -17,20 +17,14 @@ from metrics.observation import Floats
 from metrics.parameters import Parameters
 from state.healing import HealingPolicy
 from state.healing.declarations import Role, Target
-from state.healing.kpi_response import SAMPLES_MAX, Belief, KpiResponse, Samples
-from state.healing.response_delay import DELAY_MAX, PROMPT_DELAY_MAX, Response, find_response
-from state.healing.small_steps import GRID_PARAMETERS_MAX, axes, positions
+from state.healing.delay import DELAY_MAX, STAY_SAMPLES, sample_ticks
+from state.healing.strategies.search.kpi_response import SAMPLES_MAX, Belief, KpiResponse, Samples
+from state.healing.strategies.search.response_delay import PROMPT_DELAY_MAX, Response, find_response
+from state.healing.strategies.search.small_steps import GRID_PARAMETERS_MAX, axes, positions
 
 OUTCOMES = 400
 SETTINGS_MAX = SAMPLES_MAX  # that are compared at once
 PROMPT_SAMPLES = 80  # that are used while a search takes one step after the other; a slower one needs all
-STAY_SAMPLES = 3  # that show the effect of a setting, after the KPIs' delay
-SETTLING_SAMPLES = 2  # in `settle_ticks`, so that all times grow with that setting
-
-
-def response_ticks_max(policy: HealingPolicy) -> int:
-    """The ticks after which even the latest response that IACE looks for has shown."""
-    return (DELAY_MAX + STAY_SAMPLES) * _sample_ticks(policy)
 
 
 class _Sample(NamedTuple):
@@ -65,7 +59,7 @@ class Experience:
         self.is_new = False
         self.held_samples = 0
         self.response: Response | None = None
-        self.sample_ticks = _sample_ticks(policy)
+        self.sample_ticks = sample_ticks(policy)
         self._record: deque[_Sample] = deque(maxlen=SAMPLES_MAX + DELAY_MAX)  # of earlier situations too
         self._situation_samples = 0
         self._aligned: list[_Sample] | None = None
@@ -257,10 +251,6 @@ class Experience:
                     self._responses[name].fit()
             self._is_fitted = True
         return self._responses
-
-
-def _sample_ticks(policy: HealingPolicy) -> int:
-    return max(1, policy.settle_ticks // SETTLING_SAMPLES)
 
 
 def _losses(samples: Sequence[_Sample], target: Target) -> Floats:

@@ -14,8 +14,9 @@ import numpy as np
 from metrics.observation import Floats
 from metrics.parameters import Parameters
 from state.healing import HealingPolicy
-from state.healing.experience import STAY_SAMPLES, Experience
-from state.healing.small_steps import GRID_PARAMETERS_MAX, Lever, distances, nearby, step_towards
+from state.healing.delay import STAY_SAMPLES
+from state.healing.strategies.search.experience import Experience
+from state.healing.strategies.search.small_steps import GRID_PARAMETERS_MAX, Lever, distances, nearby, step_towards
 from state.healing.window import figures
 
 WORTH_SHARE = 0.04  # of the remaining penalty, that a step must promise
@@ -23,7 +24,7 @@ TRIFLE_SHARE = 0.03  # of the penalty; a smaller gain is not worth a check
 DISTANCE_SHARE = 0.25  # of `min_effect`, that each step away from the earlier values must gain
 HOPE_CHANCE = 0.75  # of a gain, from which a setting is preferred to the earlier values
 REPEATED_TESTS = 4.0  # a search tests more than once, so `level` is divided by this
-SUPPLY_MARGIN = 0.7  # of the limit of the supply's KPI; so far inside it, the supply is about level
+SLOW_MARGIN = 0.7  # of the limit of the slow KPI; so far inside it, that rate of change is about 0
 HELP_SHARE = 0.05  # of a trial's gain, that a change of a parameter must make up
 OBVIOUS_SWING_MIN = 0.05  # of the summed losses
 CALM_SAMPLES = 7  # the latest ones, which show how much the KPIs move by themselves
@@ -57,9 +58,9 @@ class SearchEvidence:
         self._certainty = 1.0 - policy.level / REPEATED_TESTS
 
     @property
-    def for_supply(self) -> bool:
-        """Whether the search is about the supply alone, which then has a margin too."""
-        return list(self.broken) == [self._policy.limits.supply.name]
+    def is_for_slow_kpi(self) -> bool:
+        """Whether the search is about the slow KPI alone, which then has a margin too."""
+        return self._policy.limits.is_only_slow(self.broken)
 
     def added_violation(self, earlier: Parameters, ticks: int) -> float:
         """What the settings of the latest ticks have added to the earlier one's penalty, summed over these ticks."""
@@ -220,6 +221,4 @@ class SearchEvidence:
     def _penalties(self, outcomes: Mapping[str, Floats]) -> Floats:
         limits = self._policy.limits
         missed = (limits.violation(outcomes) + limits.with_margins.violation(outcomes)) / 2.0
-        supply = limits.supply
-        margin = SUPPLY_MARGIN * supply.limit if self.for_supply else 0.0
-        return np.asarray(missed + supply.excess(outcomes.get(supply.name, 0.0), margin))
+        return np.asarray(missed + limits.slow_excess(outcomes, SLOW_MARGIN if self.is_for_slow_kpi else 0.0))

@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from metrics.parameters import Parameters
-from state.healing.search_course import (
+from state.healing.strategies.search.course import (
     CHECK_STEPS,
     CHECKS_MAX,
     LOOK,
@@ -20,8 +20,8 @@ from state.healing.search_course import (
     STEP_BACK_OVER,
     TOWARDS_BEST,
     Course,
-    Step,
 )
+from state.healing.strategy import Step
 
 # The samples of each stay. They and their sums differ by two or more, so that no rhythm and no wrong delay fits them.
 LOOK_SAMPLES = (4, 6)

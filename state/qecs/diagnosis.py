@@ -7,8 +7,9 @@ from metrics.assessment import Assessment
 from metrics.haru import tuning
 from metrics.haru.plant_model import Environment
 from metrics.parameters import Parameters
-from state.healing.declarations import SUPPLY_KPI, TUNABLE_KPIS
-from state.healing.gate import Need, worst_gravity
+from state.healing.strategy import Need
+from state.qecs.declarations import SUPPLY_KPI, TUNABLE_KPIS
+from state.qecs.gate import worst_gravity
 
 LABELS = {
     "omega_rad_s": "spread of the nodes' frequencies",

@@ -17,8 +17,8 @@ import numpy as np
 from numpy.typing import NDArray
 
 from metrics.observation import Floats
+from state.healing.delay import DELAY_MAX
 
-DELAY_MAX = 38
 PROMPT_DELAY_MAX = 3
 SAMPLES_MIN = 14
 LAGS = (0.3, 1.2, 2.5, 5.5)  # the time constants that are considered

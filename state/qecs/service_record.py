@@ -6,7 +6,7 @@ from statistics import fmean
 from typing import NamedTuple
 
 from metrics.assessment import Assessment
-from state.healing.declarations import SMOOTHING_TICKS, Limits
+from state.qecs.declarations import SMOOTHING_TICKS, ClusterLimits
 
 BEFORE_TICKS = 3  # only the last ticks before a trial show a fault that has just begun
 AFTER_TICKS = 10
@@ -24,7 +24,7 @@ class _Service(NamedTuple):
 class ServiceRecord:
     """The service of one cluster before its latest trial, and since; volatile."""
 
-    def __init__(self, limits: Limits) -> None:
+    def __init__(self, limits: ClusterLimits) -> None:
         self._cost_max = limits.with_margins.action_cost
         self._ticks: deque[_Service] = deque(maxlen=AFTER_TICKS)
         self._average_cost = math.nan

@@ -151,7 +151,7 @@ def distances(policy: HealingPolicy, settings: Iterable[Parameters], other: Para
 def _step_size(policy: HealingPolicy, parameter: Tunable) -> float:
     """The largest step of a parameter, in usual steps."""
     if parameter.role is Role.SLOW:
-        return policy.alpha_step / parameter.step
+        return policy.slow_step / parameter.step
     return math.log(policy.step) / math.log(STEP_FACTOR)
 
 

@@ -7,8 +7,9 @@ Source: docs/reference/model.md section 6.
 """
 
 from metrics.parameters import Parameters
-from state.healing.experience import STAY_SAMPLES
-from state.healing.search_course import CLEAR_CHANCE, Course, Step
+from state.healing.delay import STAY_SAMPLES
+from state.healing.strategies.search.course import CLEAR_CHANCE, Course
+from state.healing.strategy import Step
 
 SURE_CHANCE = 0.98  # that a change helps, from which it needs no test, or no longer one
 UNLIKELY_CHANCE = 0.6  # below which changes are first taken back together

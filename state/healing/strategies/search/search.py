@@ -1,7 +1,7 @@
 """Searches for better values of the declared parameters by the KPIs alone, where there is no model of the system.
 
-This module begins each trial. `search_rounds.py` chooses the further steps until the system has shown that it responds
-promptly, and `search_walk.py` from then on. `search_trim.py` then takes back what has not helped. A slow parameter has
+This module begins each trial. `rounds.py` chooses the further steps until the system has shown that it responds
+promptly, and `walk.py` from then on. `trim.py` then takes back what has not helped. A slow parameter has
 its trials to itself, so that it is never kept for what the others have done.
 
 Source: docs/reference/model.md section 6.
@@ -11,26 +11,32 @@ import math
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 
+from metrics.kpi import labels
 from metrics.parameters import Parameters
 from state.healing import Change, HealingPolicy
 from state.healing.declarations import Role
-from state.healing.experience import PROMPT_SAMPLES, STAY_SAMPLES, Experience
-from state.healing.response_delay import DELAY_MAX
-from state.healing.search_course import CLEAR_CHANCE, PAYBACK, Course, Reach, Step
-from state.healing.search_evidence import HOPE_CHANCE, SearchEvidence
-from state.healing.search_rounds import LOOK_SAMPLES, Rounds
-from state.healing.search_trim import Trim
-from state.healing.search_walk import COLLAPSE_VIOLATION, PROOF_SAMPLES, STAY_SAMPLES_MAX, Walk
-from state.healing.small_steps import GRID_PARAMETERS_MAX, GUESS_DISTANCE_MIN, Lever, distances, first_guess
-from state.healing.steering import labels
+from state.healing.delay import DELAY_MAX, STAY_SAMPLES
+from state.healing.strategies.search.course import CLEAR_CHANCE, PAYBACK, Course, Reach
+from state.healing.strategies.search.evidence import HOPE_CHANCE, SearchEvidence
+from state.healing.strategies.search.experience import PROMPT_SAMPLES, Experience
+from state.healing.strategies.search.rounds import LOOK_SAMPLES, Rounds
+from state.healing.strategies.search.small_steps import (
+    GRID_PARAMETERS_MAX,
+    GUESS_DISTANCE_MIN,
+    Lever,
+    distances,
+    first_guess,
+)
+from state.healing.strategies.search.trim import Trim
+from state.healing.strategies.search.walk import COLLAPSE_VIOLATION, PROOF_SAMPLES, STAY_SAMPLES_MAX, Walk
+from state.healing.strategy import Step
 from state.journal.records import SEARCH
 
 STEPS_MAX = 16  # of one trial, with its checks
 LOOKING_STEPS = 10  # after which a trial tries no new settings
 STEPS_A_PARAMETER = 3  # further ones of both kinds, for each parameter above two
-SLOW_WAIT_MAX_S = (
-    600.0  # if a slow parameter must wait longer, the search has forgotten its look before it can check it
-)
+# If a slow parameter must wait longer, the search has forgotten its look before it can check it.
+SLOW_WAIT_MAX_S = 600.0
 BOLD_STEPS = 2
 LAST_RESORT_LOSS = 1.3  # of all KPIs together
 NEW_FAULT_FACTOR = 2.0  # a violation that grows by this factor,
@@ -57,7 +63,7 @@ class Search:
         self._permissions = policy  # of that trial, which a person may have approved
         self._present: Parameters | None = None
         self._last_healthy: Parameters | None = None
-        self._guesses = (Parameters(), Parameters())  # the most plausible setting, and the next one
+        self._guesses = (Parameters.of({}), Parameters.of({}))  # the most plausible setting, and the next one
         self._attempts = 0  # the guesses that have had their turn
         self._healthy_ticks = 0  # in a row
         self._worse_ticks = 0  # in a row, with a violation well above that of the latest trial
@@ -92,7 +98,7 @@ class Search:
         self._experience.count(parameters, kpis, is_step_back=is_step_back)
         if kpis:
             limits = self._policy.limits
-            violation = limits.violation(kpis) + limits.supply.excess(kpis.get(limits.supply.name, 0.0))
+            violation = limits.violation(kpis) + limits.slow_excess(kpis)
             self._follow_problem(float(violation), on_trial=on_trial)
 
     def restart(self, ticks_kept: int = 0) -> None:
@@ -237,14 +243,14 @@ class Search:
     @property
     def _is_exempt(self) -> bool:
         """Whether the size of the violation says nothing about what the search may risk."""
-        return self._knows_the_way or self.evidence.for_supply
+        return self._knows_the_way or self.evidence.is_for_slow_kpi
 
     def _levers(self, present: Parameters) -> list[Lever]:
-        """What a trial may move now. A slow parameter sets the supply, so it needs a reason."""
+        """What a trial may move now. A slow parameter has lasting effects, so it needs a reason."""
         policy = self._policy
-        roles = [] if self.evidence.for_supply else [Role.SEARCHED]
-        has_reason = policy.search_alpha or policy.limits.supply.name in self.evidence.broken
-        if has_reason and policy.alpha_every_s <= SLOW_WAIT_MAX_S and self.reach.allowance.is_slow_due:
+        roles = [] if self.evidence.is_for_slow_kpi else [Role.SEARCHED]
+        has_reason = policy.searches_slow or any(name not in policy.limits.targets for name in self.evidence.broken)
+        if has_reason and policy.slow_every_s <= SLOW_WAIT_MAX_S and self.reach.allowance.is_slow_due:
             roles.append(Role.SLOW)
         return [lever for role in roles if (lever := Lever.of(policy, present, role))]
 
@@ -317,7 +323,7 @@ class Search:
         healthy = slow.moved(quick.moved(present, self._last_healthy or present), self._last_healthy or present)
         if healthy != present:
             return healthy
-        return first_guess(self._policy, present, slow if self.evidence.for_supply else quick, attempts)
+        return first_guess(self._policy, present, slow if self.evidence.is_for_slow_kpi else quick, attempts)
 
     def _follow_problem(self, violation: float, *, on_trial: bool) -> None:
         """Begin anew if the problem is over, or if another one has come."""

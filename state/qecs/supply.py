@@ -15,9 +15,16 @@ from metrics.assessment import Assessment
 from metrics.averages import Ewma
 from metrics.haru import plant_model, tuning
 from metrics.parameters import PARAMETER_BOUNDS, Parameters
-from state.healing import Change, HealingPolicy
-from state.healing.declarations import ALPHA_MIN, DELTA_ENTROPY_MAX, SMOOTHING_TICKS, SUPPLY_KPI, TUNABLE_KPIS
+from state.healing import Change
 from state.journal.records import ALPHA
+from state.qecs.declarations import (
+    ALPHA_MIN,
+    DELTA_ENTROPY_MAX,
+    SMOOTHING_TICKS,
+    SUPPLY_KPI,
+    TUNABLE_KPIS,
+    ClusterPolicy,
+)
 
 SUPPLY_TICKS = 30.0
 REWARD_MIN = 0.005  # excess of C over its target below which α mints next to nothing
@@ -36,7 +43,7 @@ USUAL_ALPHA_DISTANCE = 0.2  # within which the usual α keeps the supply level, 
 class SupplyBalance:
     """Smoothed figures of supply and balances, from which α follows; volatile."""
 
-    def __init__(self, policy: HealingPolicy) -> None:
+    def __init__(self, policy: ClusterPolicy) -> None:
         self._policy = policy
         self._burn, self._coherence = Ewma(SUPPLY_TICKS), Ewma(SUPPLY_TICKS)
         self._target = self._supply = self._genesis = math.nan
@@ -103,7 +110,7 @@ class SupplyBalance:
             self._policy.preventive and abs(self._supply / self._genesis - 1.0) > self._policy.supply_tolerance
         )
         if usual_alpha is not None and not is_restoring and abs(target - usual_alpha) <= USUAL_ALPHA_DISTANCE:
-            if abs(usual_alpha - parameters.alpha) <= self._policy.alpha_step:
+            if abs(usual_alpha - parameters.alpha) <= self._policy.slow_step:
                 reason = "the usual α keeps the supply level again"
                 return Change(ALPHA, parameters | {ALPHA: usual_alpha}, reason)
         elif not (self._is_running_away() or (usual_alpha is not None and self._is_unbalanced())):
@@ -193,7 +200,7 @@ class SupplyBalance:
         distance = max(target, min(parameters.alpha, ALPHA_MIN)) - parameters.alpha
         if not abs(distance) >= ALPHA_STEP_MIN:
             return None
-        step = min(self._policy.alpha_step, max(-self._policy.alpha_step, distance))
+        step = min(self._policy.slow_step, max(-self._policy.slow_step, distance))
         return Change(ALPHA, parameters | {ALPHA: parameters.alpha + step}, reason)
 
 

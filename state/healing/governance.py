@@ -1,0 +1,264 @@
+"""Begins the trials of one system, passes the ticks to the open one, and pauses healing when it cannot help."""
+
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
+
+from metrics.kpi import labels
+from metrics.parameters import Parameters
+from state.action import RESTART, Refusal, Reply
+from state.governor_inputs import Assessed, Draft, known
+from state.healing import Change, Trials, other_writers
+from state.healing.runner import TrialRunner
+from state.healing.strategies.restore import WORSE
+from state.healing.strategy import Need, Situation
+from state.healing.system import HealedSystem
+from state.healing.trial import IN_FORCE, UNDECIDED, OpenTrial
+from state.journal.records import RollbackFault
+from state.machine.event import EventKind
+from state.nodes.actions.verification import REPLY_EVENTS
+from state.nodes.guards.guards import Guard
+
+IDLE_FACTOR = 2  # windows without a promising change, after which that is reported
+
+
+class TrialGovernance(Trials):
+    """The trials of one system. A `dry_run` leaves a trial that is already open as it is."""
+
+    def __init__(self, system: HealedSystem, *, dry_run: bool = False) -> None:
+        self._system = system
+        self._policy = system.policy
+        self._dry_run = dry_run
+        self._runner: TrialRunner | None = None  # of the latest trial
+        self._present: Parameters | None = None  # the parameters that the system has last shown
+        self._is_searching = False  # the open trial is one of the search
+        self._idle_ticks = 0
+        self._observation_count = 0  # since the system was reached
+
+    def count(self, tick: Assessed, *, doubted: bool = False) -> None:
+        """Add the tick's KPIs; `doubted` ones are unknown."""
+        self._observation_count += 1
+        self._present = tick.parameters
+        if self._runner is not None:
+            self._runner.show(tick.parameters)
+        self._system.count(tick, doubted=doubted, is_searching=self._is_searching)
+
+    def note_refusals(self, refusals: Iterable[Refusal]) -> None:
+        """Note which other actions were refused in this tick, because those that only wait come before healing."""
+        self._system.note_refusals(refusals)
+
+    def replied(self, draft: Draft, key: str, reply: Reply, reason: str, received_s: float) -> None:
+        """Handle the system's reply to a change of parameters."""
+        draft.record(REPLY_EVENTS[reply], key=key, **known(reason=reason or None))
+        with self._open_trial(draft) as runner:
+            if runner is not None:
+                runner.replied(draft, key, reply, reason, received_s)
+
+    def advance(self, draft: Draft, tick: Assessed) -> None:
+        """Advance the open trial by one tick."""
+        with self._open_trial(draft) as runner:
+            self._is_searching = runner is not None and runner.trial.journaled.is_search
+            self._compare_with_before(draft, runner)
+            if kpis := self._system.measurements.kpis:
+                self._system.delay.count(float(self._policy.limits.violation(kpis)), on_trial=runner is not None)
+            if runner is None and not self._dry_run:
+                other_writers.note_reset(draft, self._policy, self._present or {})
+            # The first observation may be older than the controller's requests: a stalled system has nothing newer.
+            if runner is not None and self._observation_count > 1:
+                runner.advance(draft, tick)
+                self._report_failures(draft, tick, runner)
+
+    def start(self, draft: Draft, tick: Assessed, forbidden_by: Guard | None) -> None:
+        """Begin the trial that the first strategy proposes, if no guard forbids it."""
+        state, system = draft.state, self._system
+        plan = system.plan(state, tick) if self._policy.enabled and state.trial is None else None
+        if plan is None:
+            self._idle_ticks = 0
+            if draft.now_s < state.exhausted_until_s and self._has_recovered():
+                draft.record(EventKind.LIMITS_RECOVERED)
+            return
+        change, need = plan
+        refusal = None
+        if change is None and tick.parameters is not None:
+            refusal = system.lacking_parameters(tick.parameters, need, draft.now_s)
+        refusal = (
+            refusal or system.forbid(state, tick, forbidden_by, need) or system.hold_back(state, plan, draft.now_s)
+        )
+        is_paused = draft.now_s < state.exhausted_until_s
+        if refusal is None and is_paused and change is None:
+            self._idle_ticks += 1  # so that a problem which lasts is reported again without a gap
+            refusal = Refusal("heal", "exhausted", need.subject, draft.now_s, state.exhausted_until_s, draft.now_s)
+        with self._open_trial(draft):
+            if refusal is None and change is None:
+                self._count_idle_tick(draft, tick, need)
+            elif refusal is None and change is not None:
+                self._begin_trial(draft, tick, change, need)
+            elif refusal is not None and need.subject:
+                if refusal.guard == other_writers.OTHER_WRITER and need.breached and not is_paused:
+                    self._report_exhaustion(draft, tick, other_writers.REASON)
+                draft.refuse(refusal)
+
+    def carry_out(
+        self, draft: Draft, tick: Assessed, forbidden_by: Guard | None, change: Change, proposal: str
+    ) -> None:
+        """Begin the trial of an approved proposal once no guard forbids it."""
+        system = self._system
+        strategy = system.strategy_of(change.direction, proposal)
+        need = system.approved_need(tick, proposal, strategy)
+        refusal = system.forbid(draft.state, tick, forbidden_by, need)
+        if refusal is None and not strategy.is_by_model and system.delay.bound_ticks is None:
+            refusal = system.before.awaited_response(draft.state, draft.now_s, proposal)
+        if refusal is not None:
+            draft.refuse(refusal)
+        elif tick.parameters is not None:
+            strategy.prepare_approved(Situation(draft.state, tick, tick.parameters, need))
+            with self._open_trial(draft):
+                self._begin_trial(draft, tick, change, need)
+
+    def roll_back(self, draft: Draft, reason: str) -> None:
+        """Return to the last good values, if a trial is open."""
+        with self._open_trial(draft) as runner:
+            if runner is not None:
+                runner.roll_back(draft, reason)
+
+    def interrupt(self, draft: Draft, reason: str) -> None:
+        """End the open trial early: keep its values if the earlier ones would be worse, and otherwise roll it back."""
+        with self._open_trial(draft) as runner:
+            if runner is not None:
+                runner.interrupt(draft, reason)
+
+    def wind_up(self) -> None:
+        """Let the open trial try no further values, because its time will soon be over."""
+        if self._runner is not None:
+            self._runner.trial.may_explore = False
+
+    def make_way(self, draft: Draft) -> None:
+        """End the open trial for an operator's command, if its values can stay."""
+        with self._open_trial(draft) as runner:
+            is_in_force = runner is not None and runner.trial.stage in IN_FORCE
+            if runner is not None and is_in_force and runner.strategy.takes_steps and runner.is_rollback_worse:
+                runner.interrupt(draft, "an operator's command comes first")
+
+    def reconcile(self, draft: Draft, now_received_s: float, cause: str = RESTART) -> None:
+        """After a restart, or another `cause`, roll an open trial back to the last good values."""
+        self._observation_count = 0
+        self._system.search.restart()
+        with self._open_trial(draft) as runner:
+            if runner is not None:
+                runner.reconcile(draft, now_received_s, cause)
+
+    @contextmanager
+    def _open_trial(self, draft: Draft) -> Iterator[TrialRunner | None]:
+        """Yield the runner of the open trial, and afterwards tell the strategies what was recorded meanwhile."""
+        trial = None if self._dry_run else draft.state.trial
+        if trial is not None and (self._runner is None or self._runner.trial.journaled is not trial):
+            self._runner = TrialRunner(self._system, OpenTrial(trial), draft.state.healing)
+            self._runner.show(self._present)
+        recorded = len(draft.events)
+        yield None if trial is None else self._runner
+        for event in draft.events[recorded:]:
+            self._system.note(event, draft.state)
+
+    def _compare_with_before(self, draft: Draft, runner: TrialRunner | None) -> None:
+        """Undo healing if the system stays worse than it was before, and later say whether that was the cause."""
+        state, before, kpis = draft.state, self._system.before, self._system.measurements.kpis
+        before.count(state, None if self._present is None else self._system.tuning(state, self._present), kpis)
+        may_heal = self._policy.enabled and not self._dry_run
+        if not may_heal or not kpis or self._present is None:
+            return
+        if runner is None:
+            before.review(draft)
+            before.undo_if_worse(draft)
+        elif runner.trial.stage in UNDECIDED and runner.strategy.takes_steps:
+            before.undo_if_worse(draft)
+            if state.healing is not None and state.healing.suspected is not None:
+                runner.roll_back(draft, WORSE, RollbackFault.VALUES)
+
+    def _count_idle_tick(self, draft: Draft, tick: Assessed, need: Need) -> None:
+        """Count a tick in which no setting is better than the present one, and report it if a limit stays broken."""
+        system = self._system
+        broken = [name for name in tick.assessment.unhealthy(trusted=True) if name in need.breached]
+        self._idle_ticks = self._idle_ticks + 1 if broken else 0
+        if self._idle_ticks >= IDLE_FACTOR * self._policy.measure_ticks:
+            self._idle_ticks = 0
+            reason = f"IACE holds its best setting, with {labels(broken)} outside limits"
+            is_budgeted = not (system.has_model or system.search.evidence.is_for_slow_kpi)
+            if is_budgeted and system.before.credit(draft.state) < 0.0:
+                reason += ", because further experiments could cost more than they are likely to gain"
+            self._report_exhaustion(draft, tick, reason)
+
+    def _has_recovered(self) -> bool:
+        """Whether the limits have held in every tick of a whole window."""
+        measured = self._system.measurements.recent.measure(self._policy.measure_ticks)
+        return measured is not None and measured["violation"] == 0.0
+
+    def _begin_trial(self, draft: Draft, tick: Assessed, change: Change, need: Need) -> None:
+        """Journal the start of a trial and apply its first step, unless its baseline is still being measured."""
+        state, policy, system = draft.state, self._policy, self._system
+        measurements = system.measurements
+        strategy = system.strategy_of(change.direction, need.proposal)
+        ticks = policy.measure_ticks if strategy.has_long_baseline else policy.baseline_ticks
+        baseline = measurements.recent.measure(ticks)
+        # The KPIs may be averages, so after a rollback they still contain the effect of the failed trial.
+        is_baseline_distorted = measurements.fading_ticks > 0 and strategy.rests_on_baseline
+        if baseline is None or tick.parameters is None or is_baseline_distorted:
+            if need.subject:
+                measured_ticks = max(0, min(len(measurements.recent), ticks - measurements.fading_ticks))
+                draft.refuse(Refusal("heal", "baseline", need.subject, measured_ticks, ticks, draft.now_s))
+            return
+        if missing_ticks := strategy.missing_ticks():
+            ticks = policy.measure_ticks
+            draft.refuse(Refusal("heal", "baseline", need.subject, ticks - missing_ticks, ticks, draft.now_s))
+            return
+        draft.record(
+            EventKind.TRIAL_STARTED,
+            trial=state.trials + 1,
+            key=f"apply-{state.actions + 1}",
+            **{"from": tick.parameters.as_dict()},
+            to=change.parameters.as_dict(),
+            direction=change.direction,
+            reason=change.reason,
+            diagnosis=system.diagnosis(tick, need),
+            baseline=baseline,
+            tokens=policy.tokens(state.trial_tokens, draft.now_s - state.trial_tokens_at_s) - 1.0,
+            healing=system.before.at_start(state, draft.now_s),
+            **known(proposal=need.proposal),
+        )
+        trial = OpenTrial(state.open_trial(), system.before.own_fall())
+        system.delay.note_trial(baseline["violation"])
+        self._is_searching = trial.journaled.is_search
+        self._idle_ticks = 0
+        self._runner = TrialRunner(system, trial, state.healing)
+        self._runner.begin(draft)
+
+    def _report_failures(self, draft: Draft, tick: Assessed, runner: TrialRunner) -> None:
+        """After a trial, pause healing if one of its steps has never shown, or if too many trials have failed."""
+        if draft.state.trial is not None:
+            return
+        pending = runner.writes.pending
+        if pending.has_given_up and pending.has_lagged:
+            # No trial may start from the values of a step that can still show.
+            self._pause(
+                draft,
+                reason=f"the cluster has accepted parameters, but has not shown them within {pending.timeout_s:g} s; "
+                "if it needs longer, raise healing.verify_s",
+                remedy="check that PUT /parameters takes effect, and that nothing else sets the values back; set "
+                "healing.verify_s above its delay",
+                unseen=True,
+            )
+        elif draft.state.failed_trials >= self._policy.trials_max:
+            self._report_exhaustion(draft, tick, f"{draft.state.failed_trials} trials in a row did not help")
+
+    def _report_exhaustion(self, draft: Draft, tick: Assessed, reason: str) -> None:
+        """Report that healing cannot restore the limits. The search pauses; a model may still find better values."""
+        if other_writers.recent_resets(draft.state, self._policy, draft.now_s) >= other_writers.RESETS_MAX:
+            self._pause(draft, reason=other_writers.REASON, remedy=other_writers.REMEDY)
+        else:
+            self._pause(draft, reason=reason, **self._system.explanation(tick))
+
+    def _pause(self, draft: Draft, **facts: object) -> None:
+        state = draft.state
+        exhaustions = state.exhaustions + 1
+        until_s = draft.now_s + self._policy.backoff_s(exhaustions)
+        draft.record(
+            EventKind.HEALING_EXHAUSTED, failed=state.failed_trials, exhaustions=exhaustions, until_s=until_s, **facts
+        )

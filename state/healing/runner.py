@@ -1,0 +1,396 @@
+"""Takes one trial through its stages: journal a step, apply it, read it back, measure, and keep or roll back.
+
+The values from before the trial are journaled first, and so is every further step. A trial ends once its latest step
+has settled and has been measured. After a crash it cannot be judged, so it is rolled back. The rules are the same for
+every strategy, and for the values of a person.
+
+Source: docs/reference/model.md section 6.
+"""
+
+from collections.abc import Mapping
+
+from metrics.parameters import Parameters
+from state.action import RELOAD, ApplyParameters, Reply
+from state.governor_inputs import EVIDENCE_MAX_S, Assessed, Draft, known
+from state.healing import other_writers
+from state.healing.measurement import WINDOWS_MAX
+from state.healing.strategy import Situation, Step
+from state.healing.system import Ending, HealedSystem
+from state.healing.trial import IN_FORCE, UNDECIDED, OpenTrial, Stage
+from state.healing.verdict import judge
+from state.healing.window import BLIND_FACTOR, Comparison, Effect, Figures
+from state.healing.writes import REPEATS_MAX, Writes
+from state.journal.records import HealingRecord, RollbackFault
+from state.machine.event import EventKind
+
+ABORT_TICKS = 5  # in a row with a clearly higher violation, which end a trial early
+ABORT_RISE = 0.03  # rise of the violation that ends a trial early
+FADING_FACTOR = 2  # wait for the effect of a trial to fade, as a multiple of the settling time
+REPLACED_TICKS = 2  # consecutive ticks with other values than those on trial, which others must have set
+REPLACED = "other parameters were set at the plant during the trial; they are kept"
+OVERTAKEN = "somebody else has set parameters, which a pending write of IACE would replace; they are written again"
+BLIND = "the KPIs were unknown for too long"
+
+
+class TrialRunner:
+    """Runs one trial of a system; `record` is the journal's record of all earlier ones."""
+
+    def __init__(self, system: HealedSystem, trial: OpenTrial, record: HealingRecord | None) -> None:
+        self.trial = trial
+        self.writes = Writes(system.policy, trial, record)
+        self.strategy = system.strategy_of(trial.journaled.direction, trial.journaled.proposal)
+        self._system = system
+        self._policy = system.policy
+        self._measurements = system.measurements
+
+    def begin(self, draft: Draft) -> None:
+        """Apply the first step, which is journaled already."""
+        self.writes.shown = self.trial.journaled.previous
+        self.writes.pending.observe(self.writes.shown, draft.now_s)
+        self.writes.send_step(draft)
+
+    def show(self, parameters: Parameters | None) -> None:
+        """Take in the system's parameters; further ones may have been declared since the trial began."""
+        self.writes.shown = {} if parameters is None else parameters.only(self.trial.journaled.previous).as_dict()
+
+    def replied(self, draft: Draft, key: str, reply: Reply, reason: str, received_s: float) -> None:
+        """Handle the system's reply to a write. A refused rollback is verified like any other, by the values."""
+        self.writes.note_reply(key, reply, received_s)
+        if reply is Reply.REFUSED and self.trial.stage in UNDECIDED:
+            self._handle_failed_step(draft, f"the plant refused the change: {reason}")
+
+    def advance(self, draft: Draft, tick: Assessed) -> None:
+        """Verify the latest write, end the trial for something more urgent, or measure it."""
+        trial, writes = self.trial, self.writes
+        trial.all_ticks += 1
+        writes.observe(tick, draft.now_s)
+        if overtaken := writes.overtaken_values():
+            self._restore_overtaken(draft, overtaken)
+        elif trial.stage is Stage.ROLLING_BACK:
+            self._verify_rollback(draft, tick)
+        elif trial.stage is Stage.APPLYING:
+            self._verify_step(draft, tick)
+        elif writes.shown and trial.proposed != writes.shown:
+            # An operator has set other values. The trial cannot be judged, and a rollback must not overwrite them.
+            trial.replaced_ticks += 1
+            if trial.replaced_ticks >= REPLACED_TICKS:
+                self._keep(draft, REPLACED, interrupted=True, replaced=True)
+        elif (disturbance := self._system.disturbance(tick)) is None:
+            self._measure(draft, tick)
+        elif disturbance.ending is Ending.KEEP:
+            self._keep(draft, disturbance.reason, interrupted=True)
+        elif disturbance.ending is Ending.ROLL_BACK:
+            self.roll_back(draft, disturbance.reason)
+        elif disturbance.ending is Ending.INTERRUPT:
+            self.interrupt(draft, disturbance.reason)
+
+    def roll_back(
+        self,
+        draft: Draft,
+        reason: str,
+        fault: RollbackFault = RollbackFault.NEITHER,
+        comparison: Comparison | None = None,
+    ) -> None:
+        """Return to the last good values, unless that is under way."""
+        if self.trial.stage not in UNDECIDED:
+            return
+        self.trial.record(
+            draft,
+            EventKind.ROLLBACK_INTENDED,
+            key=f"rollback-{draft.state.actions + 1}",
+            to=self.trial.previous.as_dict(),
+            reason=reason,
+            fault=fault.value,
+            **self._judgement_fields(comparison),
+            **known(healing={**self.strategy.findings(self.trial), **self._late_effect(draft)} or None),
+        )
+        self.writes.send_rollback(draft)
+
+    def interrupt(self, draft: Draft, reason: str) -> None:
+        """End the trial early: keep its values if the earlier ones would be worse, and otherwise roll it back."""
+        stage = self.trial.stage
+        if stage not in UNDECIDED:
+            return
+        if stage in IN_FORCE and self.writes.is_changed_by_others:
+            self._keep(draft, REPLACED, interrupted=True, replaced=True)
+        elif not self.is_rollback_worse:
+            self.roll_back(draft, reason)
+        elif stage in IN_FORCE:
+            self._keep(draft, reason, interrupted=True)
+        else:
+            self.trial.ending = reason  # values can be kept only once the system has shown them
+
+    def reconcile(self, draft: Draft, now_received_s: float, cause: str) -> None:
+        """After a restart, or another `cause`, roll the trial back."""
+        trial, journaled = self.trial, self.trial.journaled
+        shown = self.writes.shown
+        self.writes = writes = Writes(self._policy, trial, draft.state.healing)
+        writes.shown = shown
+        writes.note_restart()
+        is_undecided = trial.stage in UNDECIDED
+        if is_undecided and cause == RELOAD and self._policy.enabled and self.strategy.is_early:
+            writes.replies.add(journaled.key, now_received_s)
+            return
+        if is_undecided and self.strategy.is_final:
+            draft.act(ApplyParameters(journaled.key, trial.proposed, (journaled.previous,)))
+            writes.replies.add(journaled.key, now_received_s)
+            return
+        # If the controller died right after it sent a step, that request may still arrive after the rollback.
+        writes.repeats_left = 0 if journaled.applied else REPEATS_MAX
+        if is_undecided:
+            self.roll_back(draft, f"{cause} during the trial")
+        else:
+            writes.send_rollback(draft)
+        writes.replies.add(str(journaled.rollback_key), now_received_s)
+
+    @property
+    def is_rollback_worse(self) -> bool:
+        """Whether the system would now do worse with the values from before the trial."""
+        return self._system.works_despite_doubt or self.strategy.is_rollback_worse(self.trial)
+
+    def _take_step(self, draft: Draft, parameters: Parameters, reason: str) -> None:
+        """Journal and apply further values."""
+        trial = self.trial
+        values = {"from": trial.proposed.as_dict(), "to": parameters.as_dict()}
+        learned = known(healing=self.strategy.findings(trial) or None)
+        key = f"apply-{draft.state.actions + 1}"
+        trial.record(draft, EventKind.TRIAL_STEERED, key=key, reason=reason, **values, **learned)
+        trial.steps += 1
+        self.writes.send_step(draft)
+
+    def _verify_step(self, draft: Draft, tick: Assessed) -> None:
+        """Start measuring once the system shows the latest step, or handle a step that does not show in time."""
+        trial, writes = self.trial, self.writes
+        confirmed = writes.read_back(trial.journaled.key, trial.journaled.proposed, tick, draft.now_s)
+        if confirmed and not writes.pending.may_land:
+            self._note_applied(draft)
+        elif confirmed is False and writes.is_changed_by_others:
+            self._keep(draft, REPLACED, interrupted=True, replaced=True)
+        elif confirmed is False:
+            writes.note_unseen_step()
+            self._handle_failed_step(draft, f"the change was not seen within {writes.pending.waited_s:g} s")
+
+    def _note_applied(self, draft: Draft) -> None:
+        """Journal that the system shows the latest step."""
+        trial = self.trial
+        trial.record(draft, EventKind.TRIAL_APPLIED, **known(late=self.writes.pending.has_lagged or None))
+        self.writes.pending.note_read_back()
+        trial.ticks = 0
+        trial.last_shown = trial.proposed
+        self._measurements.settled.clear()
+        if self.strategy.is_final:  # `BeforeHealing` watches what follows
+            self._keep(draft, "the usual values are back", interrupted=True)
+        elif trial.ending:
+            self.interrupt(draft, trial.ending)
+
+    def _handle_failed_step(self, draft: Draft, reason: str) -> None:
+        """End the trial at its previous step, which is better than the values before it; without one, roll it back."""
+        trial = self.trial
+        for strategy in self._system.strategies:
+            strategy.note_refusal(trial.proposed)
+        if trial.last_shown is None:
+            self.roll_back(draft, reason, RollbackFault.PLANT)
+            return
+        self._take_step(draft, trial.last_shown, "the latest step has failed")
+        self.writes.unanswered_step_back = trial.journaled.key
+        trial.last_shown = None
+        trial.ending = reason
+
+    def _restore_overtaken(self, draft: Draft, values: Mapping[str, float]) -> None:
+        """Roll the trial back to values that include these, so that they are the last to land."""
+        trial = self.trial
+        last_good = trial.proposed if self.strategy.is_final else trial.previous
+        trial.record(
+            draft,
+            EventKind.ROLLBACK_INTENDED,
+            key=f"rollback-{draft.state.actions + 1}",
+            to={**last_good, **values},
+            reason=OVERTAKEN,
+            fault=(trial.journaled.fault or RollbackFault.NEITHER).value,
+            restores_others=True,
+        )
+        self.writes.send_rollback(draft)
+
+    def _verify_rollback(self, draft: Draft, tick: Assessed) -> None:
+        """Close the trial once the system shows the last good values, or report that the rollback has failed."""
+        writes, pending = self.writes, self.writes.pending
+        rollback = writes.rollback
+        expected = rollback.applied_to(Parameters.of(writes.shown or rollback.parameters))
+        confirmed = writes.read_back(rollback.key, expected.as_dict(), tick, draft.now_s)
+        if confirmed and writes.repeats_left:
+            # The right values prove nothing yet: only an accepted request makes the system refuse the old epoch.
+            writes.repeats_left -= 1
+            draft.act(rollback)
+        elif confirmed and not pending.may_land:
+            unseen_for_s = pending.timeout_s if pending.has_given_up else None
+            self.trial.record(draft, EventKind.TRIAL_ROLLED_BACK, **known(unseen_for_s=unseen_for_s))
+            self._measurements.recent.clear()
+            if self.trial.journaled.applied:
+                settle_ticks = max(FADING_FACTOR * self._policy.settle_ticks, self._system.delay.bound_ticks or 0)
+                self._measurements.fading_ticks = settle_ticks + self._policy.baseline_ticks
+        elif confirmed is False:
+            reason = f"the last good value was not seen within {pending.waited_s:g} s"
+            self.trial.record(draft, EventKind.ROLLBACK_FAILED, reason=reason)
+
+    def _measure(self, draft: Draft, tick: Assessed) -> None:
+        """Count a tick with the values of the latest step, and step on or judge the trial when that is due."""
+        trial = self.trial
+        trial.replaced_ticks = 0
+        settle_ticks = self._settle_ticks(draft)
+        trial.count_tick(settle_ticks)
+        if trial.stage is Stage.SETTLING:
+            # The transient belongs neither to the old parameters nor to the new ones.
+            self._measurements.settled.clear()
+        has_kpis = self._measurements.recent.measure(1) is not None
+        is_fresh = (
+            bool(self.writes.shown) and tick.lag_s <= EVIDENCE_MAX_S
+        )  # a backlog is no evidence about the present
+        if self.strategy.measures_delay and not (is_fresh and has_kpis):
+            # A system that stops showing its parameters or KPIs must not keep a trial open.
+            trial.blind_ticks += 1
+            if trial.blind_ticks >= BLIND_FACTOR * self._policy.measure_ticks:
+                self.roll_back(draft, BLIND, RollbackFault.PLANT)
+            return
+        if is_fresh and self._step_on(draft, tick):
+            return
+        if not self.strategy.measures_delay:
+            trial.blind_ticks = 0 if has_kpis else trial.blind_ticks + 1
+            self._judge_by_windows(draft, settle_ticks)
+        elif self.strategy.is_finished and len(self._measurements.settled) >= self._policy.measure_ticks:
+            self._judge(draft)
+
+    def _step_on(self, draft: Draft, tick: Assessed) -> bool:
+        """Take the strategy's next step, or end a trial that is in the way; returns whether either was done."""
+        trial = self.trial
+        situation = Situation(draft.state, tick, trial.proposed, self._system.need(tick))
+        step = self.strategy.next_step(trial, situation)
+        if step is not None:
+            self._follow(draft, step)
+        elif self._gives_way and self._system.has_remedy(situation):
+            self.interrupt(draft, "the couplings need healing")
+        else:
+            return False
+        return True
+
+    def _follow(self, draft: Draft, step: Step) -> None:
+        if step.parameters is None:
+            self.roll_back(draft, step.reason, RollbackFault.VALUES)
+        else:
+            self._take_step(draft, step.parameters, step.reason)
+
+    @property
+    def _gives_way(self) -> bool:
+        """Whether the trial can wait, and nobody has asked for it."""
+        return self.strategy.is_optional and self.trial.journaled.proposal is None
+
+    def _settle_ticks(self, draft: Draft) -> int:
+        """How long the latest step needs to act: by the delay that a search has found, or by the first response."""
+        settle_ticks, record = self._policy.settle_ticks, draft.state.healing
+        if record is not None and record.delay_ticks is not None:
+            return settle_ticks + record.delay_ticks
+        if self.strategy.measures_delay or self._gives_way:
+            return settle_ticks
+        return max(settle_ticks, self._system.delay.settle_ticks(is_early=self.strategy.is_early))
+
+    def _judge_by_windows(self, draft: Draft, settle_ticks: int) -> None:
+        """Stop a harmful trial early, and judge any other one whenever a window is full."""
+        policy, trial = self._policy, self.trial
+        ticks = len(self._measurements.settled)
+        may_abort = trial.ticks >= policy.settle_ticks + ABORT_TICKS
+        violations = self._measurements.recent.latest("violation", ABORT_TICKS) if may_abort else []
+        least_violation = min(violations, default=0.0)
+        windows = WINDOWS_MAX if ticks >= policy.measure_ticks else 1
+        is_overdue = trial.ticks >= settle_ticks + BLIND_FACTOR * windows * policy.measure_ticks
+        # A late response is only worth waiting for while it could be seen.
+        is_blind = min(trial.ticks - policy.settle_ticks, trial.blind_ticks) >= BLIND_FACTOR * policy.measure_ticks
+        if least_violation > ABORT_RISE and self._is_harmful(least_violation):
+            reason = f"it was stopped early: limits violated by more than {least_violation:.3f} for {ABORT_TICKS} ticks"
+            self.roll_back(draft, reason, RollbackFault.VALUES)
+        elif is_overdue or is_blind:
+            # Checked before the windows: a window that has just filled stays full while the KPIs are unknown.
+            self.roll_back(draft, BLIND, RollbackFault.PLANT)
+        elif ticks in (policy.measure_ticks, WINDOWS_MAX * policy.measure_ticks):
+            self._judge(draft)
+
+    def _is_harmful(self, violation: float) -> bool:
+        """Whether a measured violation is far larger than it would be without the trial."""
+        if self.is_rollback_worse or self.strategy.corrects_itself:
+            return False  # the KPIs may lag
+        without = self._figures_without() or self.trial.journaled.baseline
+        return violation > without["violation"] + ABORT_RISE
+
+    def _judge(self, draft: Draft) -> None:
+        """Keep the trial or roll it back; an unclear one is measured for a second window first."""
+        measured = self._measurements.settled_figures()
+        if measured is None:
+            return
+        claim = self.strategy.claim(self.trial, draft.state)
+        if self._system.works_despite_doubt:
+            claim = claim.with_other_support()
+        verdict = judge(self._policy, self.trial, claim, self._figures_without(), measured)
+        if verdict is None:
+            return
+        if not self.strategy.measures_delay:
+            self._system.delay.note_verdict(is_early=self.strategy.is_early)
+        if verdict.is_kept:
+            self._keep(draft, verdict.reason, verdict.comparison)
+        else:
+            self.roll_back(draft, verdict.reason, RollbackFault.VALUES, verdict.comparison)
+
+    def _figures_without(self) -> Figures | None:
+        """The figures that the system would have now without the trial; None if they cannot be estimated."""
+        measured = self._measurements.settled_figures()
+        return None if measured is None else self.strategy.figures_without(self.trial, measured)
+
+    def _keep(
+        self,
+        draft: Draft,
+        reason: str,
+        comparison: Comparison | None = None,
+        *,
+        interrupted: bool = False,
+        replaced: bool = False,
+    ) -> None:
+        """End the trial without a rollback; `replaced` says that an operator has set other values meanwhile."""
+        measured = self._measurements.settled_figures()
+        effect = None if comparison is None else comparison.effect
+        gain = None if comparison is None else measured
+        findings = {
+            **self.strategy.findings(self.trial),
+            **self.strategy.final_findings(draft.state, gain, replaced=replaced),
+        }
+        self.trial.record(
+            draft,
+            EventKind.TRIAL_KEPT,
+            reason=reason,
+            healed=effect is Effect.HEALED,
+            improved=effect is Effect.IMPROVED,
+            well=measured is not None and measured["violation"] <= self._policy.min_effect,
+            interrupted=interrupted,
+            replaced=replaced,
+            **known(remaining=self.writes.remaining_values() if replaced else None),
+            **self._judgement_fields(comparison),
+            **known(healing=findings or None),
+        )
+        if replaced:
+            other_writers.note_reset(draft, self._policy, self.writes.shown, self.trial.journaled)
+
+    def _late_effect(self, draft: Draft) -> dict[str, object]:
+        """The field of the healing record that says how long the trial's values may act after its rollback."""
+        if not self._system.has_members or self.trial.last_shown is None:
+            return {}
+        ticks = self._system.delay.ticks() if self.strategy.measures_delay else self._settle_ticks(draft)
+        if ticks <= self._policy.settle_ticks:
+            return {}
+        tick_s = (draft.now_s - self.trial.journaled.started_s) / max(self.trial.all_ticks, 1)
+        return {"acts_until_s": draft.now_s + (ticks + self._policy.settle_ticks) * tick_s}
+
+    def _judgement_fields(self, comparison: Comparison | None) -> dict[str, object]:
+        """What was measured and what it was compared with, as far as that is known, for the journal."""
+        if self.trial.stage not in IN_FORCE:
+            return {}
+        return known(
+            measured=self._measurements.settled_figures(),
+            without=self._figures_without(),
+            comparison=comparison and comparison._asdict(),
+        )

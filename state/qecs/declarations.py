@@ -1,0 +1,93 @@
+"""Declares the KPIs, the parameters and the further settings of healing that every QECS cluster has."""
+
+import math
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from functools import cached_property
+
+from metrics.parameters import PARAMETER_BOUNDS
+from state.healing import HealingPolicy
+from state.healing.declarations import STEP_FACTOR, Limits, Role, Target, Tunable
+
+SMOOTHING_TICKS = 15  # length of the averages that a cluster publishes
+COUPLINGS = ("lambda1", "lambda2")
+COST_KPI = "action_cost"
+# The KPIs that the model predicts, with the parameters that affect them.
+TUNABLE_KPIS: Mapping[str, tuple[str, ...]] = {
+    "coherence": COUPLINGS,
+    "gas": COUPLINGS,
+    COST_KPI: (*COUPLINGS, "action_cost_limit", "alpha"),
+}
+SUPPLY_KPI = "delta_entropy"  # it includes the change of the supply, which α alone controls
+DELTA_ENTROPY_MAX = 0.002
+ENTROPY_WEIGHT = 5.0  # in the objective J: docs/reference/model.md section 2
+ALPHA_MIN = 0.1  # IACE sets no lower α by itself, so the emission never stops
+
+
+@dataclass(frozen=True)
+class ClusterLimits(Limits):
+    """The healthy limits of the model's KPIs and of ΔH, beside the owner's own."""
+
+    coherence: float = 0.90
+    gas: float = 0.95
+    action_cost: float = 0.05
+    delta_entropy: float = DELTA_ENTROPY_MAX
+
+    @cached_property
+    def targets(self) -> Mapping[str, Target]:
+        """The KPIs of the violation, by name."""
+        ticks = SMOOTHING_TICKS
+        targets = (
+            Target("coherence", self.coherence, -1.0, 1.0, 0.1, margin=0.012, loss_max=1.0, smoothing_ticks=ticks),
+            Target("gas", self.gas, -1.0, 1.0, 0.05, margin=0.009, loss_max=1.0, smoothing_ticks=ticks),
+            Target(COST_KPI, self.action_cost, 1.0, 0.0, 0.05, margin=0.1 * self.action_cost, smoothing_ticks=ticks),
+            *self.own,
+        )
+        return {target.name: target for target in targets}
+
+    @cached_property
+    def slow(self) -> Target:
+        """ΔH, which only α affects."""
+        return Target(SUPPLY_KPI, self.delta_entropy, 1.0, 0.0, DELTA_ENTROPY_MAX, weight=ENTROPY_WEIGHT)
+
+    @property
+    def cost(self) -> Target:
+        """I_eff."""
+        return self.targets[COST_KPI]
+
+
+def _coupling(name: str, guesses: tuple[float, ...], hunch: float) -> Tunable:
+    step = math.log(STEP_FACTOR)
+    return Tunable(name, *PARAMETER_BOUNDS[name], step, is_logarithmic=True, guesses=guesses, hunch=hunch)
+
+
+QECS_PARAMETERS = (
+    _coupling("lambda1", guesses=(0.5, 0.12, 0.13, 0.7), hunch=0.1),
+    _coupling("lambda2", guesses=(1.0, 0.35, 0.12, 0.15), hunch=0.22),
+    Tunable(
+        "alpha",
+        *PARAMETER_BOUNDS["alpha"],
+        0.5,
+        role=Role.SLOW,
+        guesses=(1.0, ALPHA_MIN, 2.0),
+        hunch=0.2,
+        floor=ALPHA_MIN,
+    ),
+    Tunable("action_cost_limit", *PARAMETER_BOUNDS["action_cost_limit"], 0.1, role=Role.STEERED),
+)
+
+
+@dataclass(frozen=True, slots=True)
+class ClusterPolicy(HealingPolicy):
+    """The settings of `[healing]` for a QECS cluster. Its slow parameter is α."""
+
+    limits: ClusterLimits = field(default_factory=ClusterLimits)
+    parameters: tuple[Tunable, ...] = QECS_PARAMETERS
+    holdoff_model_s: float = 10.0
+    suspect_s: float = 60.0
+    supply_tolerance: float = 0.03
+    urgent_alpha_every_s: float = 0.0  # for the calculated steps against a runaway supply, or a lack of money
+    early_gain: float = 0.005
+    improve_every_s: float = 120.0
+    improve_gain: float = 0.05
+    preventive: bool = True
