@@ -9,7 +9,7 @@ its actions, and passes the plant's replies back as stimuli. All times are plant
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import asdict, dataclass, field, replace
 from functools import cache, partial
-from typing import Self
+from typing import TYPE_CHECKING, Self
 
 from metrics.assessment import Assessment
 from metrics.observation import Capability, Observation, ServiceId
@@ -36,6 +36,9 @@ from state.nodes.statuses import with_service_name
 from state.operator_commands import OperatorCommands, ProposalGovernance
 from state.qecs.declarations import ClusterPolicy
 from state.status import Status
+
+if TYPE_CHECKING:
+    from state.healing.system import HealedSystem
 
 __all__ = ["EVIDENCE_MAX_S", "Governor", "GovernorSettings", "Refusal"]
 
@@ -512,14 +515,19 @@ def _make_trials(settings: GovernorSettings) -> Trials:
         return Trials()
     from state.healing.governance import TrialGovernance  # noqa: PLC0415 - see `has_parameters`
 
-    policy = settings.healing
+    system = healed_system(settings.healing, settings.isolation.gravity_critical)
+    return TrialGovernance(system, dry_run=settings.dry_run)
+
+
+def healed_system(policy: HealingPolicy, gravity_critical: float) -> HealedSystem:
+    """Return the strategies and guards of healing for the kind of system that has this policy."""
     if isinstance(policy, ClusterPolicy):
         from state.qecs.system import ClusterHealing  # noqa: PLC0415 - only a QECS cluster loads its model
 
-        return TrialGovernance(ClusterHealing(policy, settings.isolation.gravity_critical), dry_run=settings.dry_run)
-    from state.healing.system import HealedSystem  # noqa: PLC0415 - see `has_parameters`
+        return ClusterHealing(policy, gravity_critical)
+    from state.healing import system  # noqa: PLC0415 - a fleet does not load healing
 
-    return TrialGovernance(HealedSystem(policy), dry_run=settings.dry_run)
+    return system.HealedSystem(policy)
 
 
 def _record_phase(draft: Draft, ended: inputs.PhaseEnded) -> None:

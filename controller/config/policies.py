@@ -1,7 +1,7 @@
 """Builds the common policies of a run, a daemon and a backtest from the configuration."""
 
 from collections.abc import Callable, Mapping
-from dataclasses import replace
+from dataclasses import fields, replace
 from functools import cache
 
 from controller.config.secret_variables import passed_variables
@@ -15,7 +15,7 @@ from metrics.observation import ServiceId
 from metrics.store.rollups import Retention
 from state.governor import GovernorSettings
 from state.healing import HealingPolicy
-from state.healing.declarations import Target, Tunable
+from state.healing.declarations import Limits, Target, Tunable
 from state.nodes.changes.watch import HealthyShares
 from state.nodes.isolation import IsolationPolicy, Mode
 from state.nodes.repair_policy.policy import ProbePolicy, RepairPolicy
@@ -115,18 +115,24 @@ def retention(config: Config) -> Retention:
 
 
 def healing_policy(config: Config) -> HealingPolicy:
-    """The settings of healing, with the declared KPIs and parameters."""
-    return cluster_policy(config)
+    """The settings of healing, with the declared KPIs and parameters. The names of a program's mean nothing."""
+    if not config.is_program:
+        return _cluster_policy(config)
+    settings = config.healing.model_dump(include={field.name for field in fields(HealingPolicy)})
+    parameters = tuple(_parameter(config, name) for name in config.parameters)
+    return HealingPolicy(**settings, limits=Limits(_own_targets(config)), parameters=parameters)
 
 
-def cluster_policy(config: Config) -> ClusterPolicy:
-    """The settings of healing for a QECS cluster."""
+def _cluster_policy(config: Config) -> ClusterPolicy:
+    """The settings of healing for a QECS cluster. Its four parameters count, unless the owner has declared another."""
     healing = config.healing
     limited = {name: kpi.limit for name, kpi in config.catalogue().items() if kpi.limit is not None}
     bounds = {name: limit.healthy for name, limit in limited.items() if name in ClusterLimits().judged}
     settings = healing.model_dump(exclude={"auto_apply", "preventive", "alpha_step", "alpha_every_s", "search_alpha"})
     if "alpha_every_s" in healing.model_fields_set:
         settings["urgent_alpha_every_s"] = healing.alpha_every_s
+    defaults = {parameter.name: parameter for parameter in QECS_PARAMETERS}
+    names = defaults if defaults.keys() >= config.parameters.keys() else config.parameters
     return ClusterPolicy(
         **settings,
         slow_step=healing.alpha_step,
@@ -134,7 +140,7 @@ def cluster_policy(config: Config) -> ClusterPolicy:
         searches_slow=healing.search_alpha,
         preventive=config.preventive,
         limits=ClusterLimits(**bounds, own=_own_targets(config)),  # type: ignore[arg-type]  # these names are its numbers
-        parameters=_parameters(config),
+        parameters=tuple(_parameter(config, name, defaults.get(name)) for name in names),
     )
 
 
@@ -143,14 +149,9 @@ def _own_targets(config: Config) -> tuple[Target, ...]:
     return tuple(Target.declared(kpi.name, kpi.limit) for kpi in own if kpi.limit is not None)
 
 
-def _parameters(config: Config) -> tuple[Tunable, ...]:
-    """The declared parameters, or those of a QECS cluster if the owner has declared no other."""
-    defaults = {parameter.name: parameter for parameter in QECS_PARAMETERS}
-    has_own = not defaults.keys() >= config.parameters.keys()
-    parameters = []
-    for name in config.parameters if has_own else defaults:
-        table = config.parameters.get(name, ParameterSettings())
-        low, high = table.range_of(name)
-        parameter = defaults.get(name) or Tunable.declared(name, low, high, is_whole=table.whole)
-        parameters.append(replace(parameter, low=low, high=high, mode=Mode(table.mode or config.mode_of(""))))
-    return tuple(parameters)
+def _parameter(config: Config, name: str, default: Tunable | None = None) -> Tunable:
+    """A parameter by its table, and by the `default` that its kind of system has for it."""
+    table = config.parameters.get(name, ParameterSettings())
+    low, high = table.range_of(name)
+    parameter = default or Tunable.declared(name, low, high, is_whole=table.whole)
+    return replace(parameter, low=low, high=high, mode=Mode(table.mode or config.mode_of("")))

@@ -18,7 +18,7 @@ from controller.views.report.run_record import Recorded
 from metrics.assessment import Assessment, PlantAssessor
 from metrics.kpi import SETTLING_TICKS, OwnChange
 from metrics.observation import NodeId, Observation, Topology
-from metrics.parameters import PARAMETER_BOUNDS, Parameters
+from metrics.parameters import Parameters
 from state import invariants
 from state.action import Action, ApplyParameters, Refusal, Reply, RunProgram
 from state.governor import EVIDENCE_MAX_S, Governor, GovernorSettings
@@ -170,11 +170,11 @@ class Loop:
             yield self._with_declared_parameters(observation), lag_s
 
     def _with_declared_parameters(self, observation: Observation) -> Observation:
-        """The observation without parameters that neither healing nor the model of a QECS cluster knows."""
+        """The observation without parameters that healing does not know."""
         shown = observation.parameters
         if shown is None:
             return observation
-        declared = shown.only({*PARAMETER_BOUNDS, *(parameter.name for parameter in self.governor.healing.parameters)})
+        declared = shown.only(self.governor.healing.known_names)
         return observation if declared is shown else replace(observation, parameters=declared)
 
     def _update_plant(self) -> None:

@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from dataclasses import asdict, replace
 from typing import Any
 
-from controller.config.policies import cluster_policy
+from controller.config.policies import healing_policy
 from controller.proposals.expected_effects import Confidence, Estimate, not_estimated
 from controller.proposals.findings import Finding, Situation, changed_values
 from controller.views.report.event_text import changes
@@ -13,10 +13,11 @@ from controller.views.report.run_record import RunRecord
 from controller.views.report.timeline import TrialSummary
 from metrics.haru.plant_model import Environment
 from metrics.parameters import Parameters
+from state.governor import healed_system
 from state.healing import Change
-from state.healing.strategies.search.small_steps import Lever, first_guess, step_towards
-from state.journal.records import APPROVED_SEARCH, FORECAST, GRAY_BOX, SEARCH
-from state.qecs.declarations import TUNABLE_KPIS
+from state.healing.strategy import Outlook
+from state.journal.records import APPROVED_SEARCH, FORECAST, SEARCH
+from state.qecs.declarations import ClusterPolicy
 from state.qecs.expectations import Expectations
 
 _SMALL_FACTOR = 1.42  # a change by at most this factor has a low risk
@@ -36,8 +37,8 @@ def preventive_trial(
     record: RunRecord, trials: Sequence[TrialSummary], situation: Situation, parameters: Parameters
 ) -> Finding | None:
     """The parameters that would be best once the drift has broken a limit; None if none would help then."""
-    policy = cluster_policy(situation.config).with_approval()
-    if situation.environment is None:
+    policy = healing_policy(situation.config).with_approval()
+    if situation.environment is None or not isinstance(policy, ClusterPolicy):
         return None
     for factor in _DRIFT_FACTORS:
         expectations = Expectations(policy)
@@ -112,19 +113,8 @@ def _try(
 
 
 def _next_step(trials: Sequence[TrialSummary], situation: Situation, parameters: Parameters) -> Change | None:
-    """The parameters that the gray box or, where that knows nothing, a new search would try next."""
-    unasked = cluster_policy(situation.config)
-    policy = unasked.with_approval()
-    if situation.environment is not None and not TUNABLE_KPIS.keys().isdisjoint(situation.unhealthy):
-        expectations = Expectations(policy)
-        expectations.count(situation.environment, parameters, {})
-        best = expectations.best()
-        gain = expectations.penalty(parameters) - expectations.penalty(best)
-        return Change(GRAY_BOX, best, "the best setting of the model") if gain > policy.min_effect else None
-    lever = Lever.of(policy, parameters)
+    """The parameters that the strategies of healing would try next."""
     searches = [trial for trial in trials if trial.direction in (SEARCH, APPROVED_SEARCH)]
     attempts = sum(parameters.as_dict() in (trial.before, trial.after) for trial in searches)
-    step = step_towards(policy, parameters, first_guess(policy, parameters, lever, attempts))
-    # Healing repeats its own searches, so only parameters that need an approval are worth a further proposal.
-    is_repeated = attempts > 0 and len(lever) == len(Lever.of(unasked, parameters))
-    return None if is_repeated or step == parameters else Change(APPROVED_SEARCH, step, "a search")
+    system = healed_system(healing_policy(situation.config), situation.config.gravity.critical)
+    return system.suggest(Outlook(parameters, situation.unhealthy, attempts, situation.environment))

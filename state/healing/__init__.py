@@ -45,6 +45,11 @@ class HealingPolicy:
     limits: Limits = field(default_factory=Limits)
     parameters: tuple[Tunable, ...] = ()
 
+    @property
+    def known_names(self) -> set[str]:
+        """The parameters that IACE reads."""
+        return {parameter.name for parameter in self.parameters}
+
     def names(self, role: Role) -> list[str]:
         """The names of the parameters with this role."""
         return [parameter.name for parameter in self.parameters if parameter.role is role]
@@ -109,13 +114,13 @@ class Change:
 
 
 class Trials:
-    """The trials of a plant without parameters: there are none. `TrialGovernance` has those of any other plant."""
+    """The trials of a system without parameters: there are none. `TrialGovernance` has those of any other system."""
 
     def count(self, tick: Assessed, *, doubted: bool = False) -> None:
         """Add the tick's KPIs; `doubted` ones are unknown."""
 
     def replied(self, draft: Draft, key: str, reply: Reply, reason: str, received_s: float) -> None:
-        """Handle the plant's reply to a change of parameters."""
+        """Handle the system's reply to a change of parameters."""
 
     def advance(self, draft: Draft, tick: Assessed) -> None:
         """Advance the open trial by one tick."""

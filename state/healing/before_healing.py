@@ -1,10 +1,10 @@
-"""Judges all trials together against the cluster as it was before IACE changed its parameters.
+"""Judges all trials together against the system as it was before IACE changed its parameters.
 
-If the cluster stays clearly worse than that, the owner's values are restored. Nothing is tried until the cluster has
+If the system stays clearly worse than that, the owner's values are restored. Nothing is tried until the system has
 had the time to respond. If it is better then, IACE's values were the cause, and they are avoided.
 
 The search's experiments also run up a *debt*: the violation that they have added, summed over the ticks. A small share
-of the violation that the cluster suffers anyway pays it off. So experiments stay cheap beside the problem, however long
+of the violation that the system suffers anyway pays it off. So experiments stay cheap beside the problem, however long
 that lasts. What must outlive a restart is in `HealingRecord`.
 """
 
@@ -61,7 +61,7 @@ class Tuning(NamedTuple):
 
 
 class BeforeHealing:
-    """Follows the violation of one cluster, and keeps its `HealingRecord`; volatile."""
+    """Follows the violation of one system, and keeps its `HealingRecord`; volatile."""
 
     def __init__(self, policy: HealingPolicy, delay: Delay) -> None:
         self._policy = policy
@@ -124,7 +124,7 @@ class BeforeHealing:
         return Parameters.of(record.harmful) if now_s - record.reviewed_s < HARMFUL_S else None
 
     def awaited_response(self, state: DurableState, now_s: float, subject: str) -> Refusal | None:
-        """The refusal of a trial while the cluster may still respond to the latest one."""
+        """The refusal of a trial while the system may still respond to the latest one."""
         record, policy = state.healing, self._policy
         if record is None or record.changed_s is None:
             return None
@@ -169,13 +169,13 @@ class BeforeHealing:
         return {"tolerated": min(record.tolerated, LOST_GAIN_SHARE * record.violation), "debt": self.debt_at_start}
 
     def is_worse(self, state: DurableState) -> bool:
-        """Whether the cluster has values of IACE, and its latest ticks are worse than these may leave it."""
+        """Whether the system has values of IACE, and its latest ticks are worse than these may leave it."""
         if state.healing is None or not self._tuning.is_tuned:
             return False
         return fmean(self._latest(self._policy.baseline_ticks)) > self._tolerated(state.healing)
 
     def undo_if_worse(self, draft: Draft) -> None:
-        """Record that healing must be undone, if the cluster has stayed clearly worse."""
+        """Record that healing must be undone, if the system has stayed clearly worse."""
         record = draft.state.healing
         if record is None or record.suspected is not None or not self.is_worse(draft.state):
             return
@@ -250,7 +250,7 @@ class BeforeHealing:
         return _from_first(self._latest(ticks))
 
     def _highest_to_expect(self) -> float:
-        """The violation that the cluster may reach by itself: its highest one, and more if that is still growing."""
+        """The violation that the system may reach by itself: its highest one, and more if that is still growing."""
         means = self._window_means(self._undisturbed())
         ticks = self._policy.baseline_ticks
         growth = max(0.0, means[-1] - means[max(0, len(means) - 1 - ticks)]) / ticks

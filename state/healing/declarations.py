@@ -118,7 +118,7 @@ class Limits:
 
     def broken(self, assessment: Assessment) -> tuple[str, ...]:
         """The KPIs of the violation that are persistently outside their limits."""
-        return tuple(sorted(self.targets.keys() & set(assessment.unhealthy(trusted=True))))
+        return tuple(name for name in assessment.unhealthy(trusted=True) if name in self.targets)
 
 
 class Role(Enum):

@@ -239,7 +239,7 @@ class TrialGovernance(Trials):
             # No trial may start from the values of a step that can still show.
             self._pause(
                 draft,
-                reason=f"the cluster has accepted parameters, but has not shown them within {pending.timeout_s:g} s; "
+                reason=f"the system has accepted parameters, but has not shown them within {pending.timeout_s:g} s; "
                 "if it needs longer, raise healing.verify_s",
                 remedy="check that PUT /parameters takes effect, and that nothing else sets the values back; set "
                 "healing.verify_s above its delay",

@@ -1,6 +1,6 @@
-"""Follows the writes of a trial until the cluster shows them, because some clusters show a write only when it acts.
+"""Follows the writes of a trial until the system shows them, because some systems show a write only when it acts.
 
-On such a cluster the right values prove nothing while an earlier write is still on its way, and the old values do not
+On such a system the right values prove nothing while an earlier write is still on its way, and the old values do not
 prove that a write has failed. Writes are expected to show in the order in which they were sent.
 """
 
@@ -14,9 +14,9 @@ LATE_MAX_S = 120.0  # how long a write may take to show, unless `healing.verify_
 class _Write:
     key: str
     values: Mapping[str, float]
-    first_tick_s: float | None = None  # a restarted controller does not know the plant's time before its first tick
+    first_tick_s: float | None = None  # a restarted controller does not know the system's time before its first tick
     is_accepted: bool = False
-    is_unseen: bool = True  # the cluster's values have not changed since it was sent
+    is_unseen: bool = True  # the system's values have not changed since it was sent
 
     def age_s(self, now_s: float) -> float:
         """The time since the first tick after the write; the first call is that tick."""
@@ -26,15 +26,15 @@ class _Write:
 
 
 class PendingWrites:
-    """The writes of one trial that the cluster has neither shown nor refused; volatile. Times are plant times.
+    """The writes of one trial that the system has neither shown nor refused; volatile. Times are plant times.
 
     Args:
-        verify_s: the time within which a prompt cluster shows a write.
-        was_late: whether the cluster was late with the latest step that it has shown; None before the first.
+        verify_s: the time within which a prompt system shows a write.
+        was_late: whether the system was late with the latest step that it has shown; None before the first.
 
     Attributes:
         timeout_s: how long a write stays pending.
-        has_lagged: whether the cluster has been late with a write of this trial.
+        has_lagged: whether the system has been late with a write of this trial.
         has_given_up: whether the time of a write has run out, and nothing has shown of it.
         is_steady: whether the latest tick has shown the same values as the one before.
     """
@@ -52,14 +52,14 @@ class PendingWrites:
 
     @property
     def is_late(self) -> bool:
-        """Whether the cluster is known to show its writes late."""
+        """Whether the system is known to show its writes late."""
         return self.has_lagged or bool(self._was_late)
 
     @property
     def may_land(self) -> bool:
-        """Whether a write may still change the cluster's values.
+        """Whether a write may still change the system's values.
 
-        A prompt cluster has carried out a write even if the next one replaced it before any tick could show it.
+        A prompt system has carried out a write even if the next one replaced it before any tick could show it.
         """
         is_prompt = self._was_late is False and not self.has_lagged
         return not is_prompt and (bool(self._writes) or self._after_restart is not None)
@@ -74,24 +74,24 @@ class PendingWrites:
         self._writes.append(_Write(key, values))
 
     def note_restart(self) -> None:
-        """Expect writes that are not known: those of the earlier controller, and the one that claims the cluster."""
+        """Expect writes that are not known: those of the earlier controller, and the one that claims the system."""
         self._after_restart = _Write("", {})
 
     def note_acceptance(self, key: str) -> None:
-        """Note that the cluster has accepted a write."""
+        """Note that the system has accepted a write."""
         for write in self._writes:
             write.is_accepted |= write.key == key
 
     def note_refusal(self, key: str) -> None:
-        """Drop a write that the cluster has refused."""
+        """Drop a write that the system has refused."""
         self._writes = [write for write in self._writes if write.key != key]
 
     def note_read_back(self) -> None:
-        """Note that a step has shown, which tells whether the cluster is late."""
+        """Note that a step has shown, which tells whether the system is late."""
         self._was_late = self.has_lagged
 
     def note_wait(self, key: str) -> None:
-        """Note that a write has had the time to show on a prompt cluster; the cluster is late if it is still due."""
+        """Note that a write has had the time to show on a prompt system; the system is late if it is still due."""
         self.has_lagged |= any(write.key == key and write.is_accepted for write in self._writes)
 
     def observe(self, shown: Mapping[str, float], now_s: float) -> None:
@@ -109,7 +109,7 @@ class PendingWrites:
             self._after_restart = None
 
     def _note_change(self, shown: Mapping[str, float], now_s: float) -> None:
-        """Drop the writes before the one that has changed the cluster's values to these."""
+        """Drop the writes before the one that has changed the system's values to these."""
         for write in self._writes:
             write.is_unseen = False
         for position, write in enumerate(self._writes):
@@ -118,4 +118,4 @@ class PendingWrites:
                 del self._writes[:position]
                 return
         if not self.is_late:
-            self._writes.clear()  # the cluster has rounded the values, or somebody has replaced them already
+            self._writes.clear()  # the system has rounded the values, or somebody has replaced them already

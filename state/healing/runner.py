@@ -27,7 +27,7 @@ ABORT_TICKS = 5  # in a row with a clearly higher violation, which end a trial e
 ABORT_RISE = 0.03  # rise of the violation that ends a trial early
 FADING_FACTOR = 2  # wait for the effect of a trial to fade, as a multiple of the settling time
 REPLACED_TICKS = 2  # consecutive ticks with other values than those on trial, which others must have set
-REPLACED = "other parameters were set at the plant during the trial; they are kept"
+REPLACED = "other parameters were set during the trial; they are kept"
 OVERTAKEN = "somebody else has set parameters, which a pending write of IACE would replace; they are written again"
 BLIND = "the KPIs were unknown for too long"
 
@@ -57,7 +57,7 @@ class TrialRunner:
         """Handle the system's reply to a write. A refused rollback is verified like any other, by the values."""
         self.writes.note_reply(key, reply, received_s)
         if reply is Reply.REFUSED and self.trial.stage in UNDECIDED:
-            self._handle_failed_step(draft, f"the plant refused the change: {reason}")
+            self._handle_failed_step(draft, f"the system refused the change: {reason}")
 
     def advance(self, draft: Draft, tick: Assessed) -> None:
         """Verify the latest write, end the trial for something more urgent, or measure it."""
@@ -267,7 +267,7 @@ class TrialRunner:
         if step is not None:
             self._follow(draft, step)
         elif self._gives_way and self._system.has_remedy(situation):
-            self.interrupt(draft, "the couplings need healing")
+            self.interrupt(draft, "a broken limit comes first")
         else:
             return False
         return True

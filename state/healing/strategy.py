@@ -4,7 +4,7 @@ A strategy writes nothing and decides nothing. `runner.py` applies its values un
 `verdict.py` judges them. A kind of system lists its strategies, the most urgent first; see `system.py`.
 """
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import ClassVar, NamedTuple
 
@@ -63,8 +63,22 @@ class Situation(NamedTuple):
 
     @property
     def now_s(self) -> float:
-        """The plant time of the tick."""
+        """The system time of the tick."""
         return self.tick.assessment.plant_time_s
+
+
+class Outlook(NamedTuple):
+    """What a proposal for a person is based on.
+
+    Attributes:
+        attempts: the searches that have begun or ended at the present values.
+        model: what has been identified of the system, if its kind has a model.
+    """
+
+    present: Parameters
+    unhealthy: Sequence[str]
+    attempts: int
+    model: object | None = None
 
 
 class Plan(NamedTuple):
@@ -102,6 +116,11 @@ class Strategy:
     def propose(self, situation: Situation) -> Plan | None:
         """The first step of a trial; None leaves the situation to the next strategy."""
         del situation
+        return None
+
+    def suggest(self, outlook: Outlook) -> Change | None:
+        """The first step of a trial that a person could approve; None leaves that to the next strategy."""
+        del outlook
         return None
 
     def prepare_approved(self, situation: Situation) -> None:

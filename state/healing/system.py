@@ -23,7 +23,7 @@ from state.healing.strategies.restore import Return, Undo, usual_values
 from state.healing.strategies.search.search import Search
 from state.healing.strategies.search.strategy import SearchStrategy
 from state.healing.strategies.submitted import Submitted
-from state.healing.strategy import Need, Plan, Situation, Strategy
+from state.healing.strategy import Need, Outlook, Plan, Situation, Strategy
 from state.journal.records import RETURN, SEARCH, UNDO, DurableState
 from state.machine.event import Event
 from state.nodes.guards.guards import Guard
@@ -128,6 +128,10 @@ class HealedSystem:
             return plan
         change = self.allowed_part(situation, plan.change)
         return None if change is None and not plan.need.breached else Plan(change, plan.need)
+
+    def suggest(self, outlook: Outlook) -> Change | None:
+        """The trial that a person could approve, by the first strategy that has one."""
+        return next(filter(None, (strategy.suggest(outlook) for strategy in self.strategies)), None)
 
     def has_remedy(self, situation: Situation) -> bool:
         """Whether a strategy has values for a limit that needs them."""

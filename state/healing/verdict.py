@@ -118,7 +118,7 @@ def without_chance_claim(verdict: Verdict, own_fall: float) -> Verdict:
     if own_fall <= max(comparison.fall / OWN_FALL_FACTOR, comparison.beyond):
         return verdict
     unproven = Comparison(Effect.INCONCLUSIVE, comparison.fall, OWN_FALL_FACTOR * own_fall)
-    return Verdict(verdict.is_kept, "the cluster does better, but it has lately done that by itself too", unproven)
+    return Verdict(verdict.is_kept, "the system does better, but it has lately done that by itself too", unproven)
 
 
 def _compared_figure(policy: HealingPolicy, claim: Claim, without: Figures, measured: Figures) -> str:

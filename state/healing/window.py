@@ -52,7 +52,7 @@ class Window:
         return len(self._samples)
 
     def add(self, kpis: Mapping[str, float], published: Iterable[str]) -> None:
-        """Add one tick of a cluster that has the `published` KPIs."""
+        """Add one tick of a system that has the `published` KPIs."""
         self._tick += 1
         if values := complete(kpis, published, self._limits):
             self._samples.append(figures(values, self._limits))
@@ -82,7 +82,7 @@ class Window:
         return means
 
     def without_lag(self, ticks: int) -> dict[str, float] | None:
-        """The result of `measure`, without what the cluster's moving averages carry over from earlier ticks."""
+        """The result of `measure`, without what the system's moving averages carry over from earlier ticks."""
         means = self.measure(ticks)
         if means is None:
             return None

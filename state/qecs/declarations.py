@@ -91,3 +91,8 @@ class ClusterPolicy(HealingPolicy):
     improve_every_s: float = 120.0
     improve_gain: float = 0.05
     preventive: bool = True
+
+    @property
+    def known_names(self) -> set[str]:
+        """The declared parameters, and the four that the model needs."""
+        return {*PARAMETER_BOUNDS, *(parameter.name for parameter in self.parameters)}

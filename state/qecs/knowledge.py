@@ -3,10 +3,11 @@
 import math
 from dataclasses import replace
 
+from metrics.haru.plant_model import Environment
 from metrics.parameters import Parameters
 from state.governor_inputs import Assessed
 from state.healing.before_healing import BeforeHealing
-from state.healing.strategy import Need, Situation
+from state.healing.strategy import Need, Outlook, Situation
 from state.journal.records import GRAY_BOX
 from state.machine.event import Phase
 from state.qecs.declarations import TUNABLE_KPIS, ClusterPolicy
@@ -68,3 +69,9 @@ class ClusterKnowledge:
         """Whether a preventive trial may begin."""
         is_healthy = not situation.assessment.unhealthy(trusted=True)
         return self.policy.preventive and is_healthy and self.is_idle(situation)
+
+
+def modelled_environment(outlook: Outlook) -> Environment | None:
+    """The identified environment, if the model predicts one of the unhealthy KPIs."""
+    is_modelled = not TUNABLE_KPIS.keys().isdisjoint(outlook.unhealthy)
+    return outlook.model if is_modelled and isinstance(outlook.model, Environment) else None

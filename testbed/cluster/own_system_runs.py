@@ -62,6 +62,7 @@ class GovernedSystem(LoopStage):
     def __init__(self, system: OwnSystem, **sections: Mapping[str, object]) -> None:
         self.system = system
         config = loader.load(None, {"healing": REAL_CLUSTER_HEALING, **system.design.declarations(), **sections})
+        config = config.as_program()
         settings = governor_settings(config, dry_run=False, daemon=True)
         super().__init__(_Adapter(system), settings, partial(assessor, config), lambda: float(system.tick))
 

@@ -41,7 +41,7 @@ HOMES = {
         "state/journal/journal.py",
         "state/journal/journal.py",
     ),
-    "transitions": ("state/machine/server_machine.py", "state/machine/state_machine.py"),
+    "transitions": ("state/healing/trial.py", "state/machine/server_machine.py", "state/machine/state_machine.py"),
     "urllib3": ("metrics/store/influx.py",),
     "waitress": ("controller/runtime/http_server.py", "controller/views/api/connections.py"),
     "yaml": (

@@ -142,7 +142,7 @@ def test_a_proposal_whose_values_were_replaced_is_not_verified():
     stage.plant.parameters = Parameters(lambda1=0.9, lambda2=0.9)
     stage.until(E.TRIAL_KEPT)
     assert status(stage) == "rolled_back"
-    assert decided_by(stage)[1].startswith("other parameters were set at the plant during the trial")
+    assert decided_by(stage)[1].startswith("other parameters were set during the trial")
 
 
 def test_a_failed_rollback_ends_the_proposal():

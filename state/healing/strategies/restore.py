@@ -19,7 +19,7 @@ from state.journal.records import RETURN, UNDO, DurableState
 from state.machine.event import Event, EventKind, Phase
 
 ABORT_TICKS = 3  # outside a limit, that end a return without a model, so that it seldom raises an alert
-WORSE = "the cluster has not done clearly better than before healing"
+WORSE = "the system has not done clearly better than before healing"
 
 type RestorableValues = Callable[[DurableState, Parameters], dict[str, float]]
 

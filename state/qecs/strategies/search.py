@@ -1,11 +1,12 @@
 """Lets the search heal a QECS cluster where its model ends."""
 
 from metrics.parameters import PARAMETER_BOUNDS
+from state.healing import Change
 from state.healing.strategies.search.search import Search
 from state.healing.strategies.search.strategy import SearchStrategy
-from state.healing.strategy import Need, Plan, Situation
+from state.healing.strategy import Need, Outlook, Plan, Situation
 from state.qecs.declarations import SUPPLY_KPI
-from state.qecs.knowledge import ClusterKnowledge
+from state.qecs.knowledge import ClusterKnowledge, modelled_environment
 
 
 class ClusterSearch(SearchStrategy):
@@ -29,3 +30,7 @@ class ClusterSearch(SearchStrategy):
         broken = cluster.policy.limits.broken(situation.assessment)
         change = self._first_step(situation, (*broken, SUPPLY_KPI) if broken and is_for_supply else broken)
         return None if change is None else Plan(change, need)
+
+    def suggest(self, outlook: Outlook) -> Change | None:
+        """The first step of a new search, where the model knows nothing."""
+        return super().suggest(outlook) if modelled_environment(outlook) is None else None

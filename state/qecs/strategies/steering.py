@@ -11,13 +11,13 @@ from collections.abc import Callable
 from metrics.kpi import labels
 from metrics.parameters import Parameters
 from state.healing import Change
-from state.healing.strategy import Need, Plan, Situation, Step, Strategy
+from state.healing.strategy import Need, Outlook, Plan, Situation, Step, Strategy
 from state.healing.trial import OpenTrial
 from state.healing.verdict import Claim, Support
 from state.healing.window import Figures, figures
 from state.journal.records import GRAY_BOX, DurableState
 from state.qecs.expectations import Expectations
-from state.qecs.knowledge import ClusterKnowledge
+from state.qecs.knowledge import ClusterKnowledge, modelled_environment
 from state.qecs.strategies.supply import supply_need, with_relief
 
 STEER_TICKS = 5  # between two steps of a trial: the environment is estimated as often
@@ -38,6 +38,17 @@ class ModelValues(Strategy):
     def __init__(self, cluster: ClusterKnowledge) -> None:
         self._cluster = cluster
         self._expectations = cluster.expectations
+
+    def suggest(self, outlook: Outlook) -> Change | None:
+        """The best setting in the identified environment, also of the parameters that need an approval."""
+        if (environment := modelled_environment(outlook)) is None:
+            return None
+        policy = self._cluster.policy.with_approval()
+        expectations = Expectations(policy)
+        expectations.count(environment, outlook.present, {})
+        best = expectations.best()
+        gain = expectations.penalty(outlook.present) - expectations.penalty(best)
+        return Change(GRAY_BOX, best, "the best setting of the model") if gain > policy.min_effect else None
 
     def is_rollback_worse(self, trial: OpenTrial) -> bool:
         """Whether the model expects more of the latest step than of the earlier values."""

@@ -11,10 +11,10 @@ from controller.views.report.timeline import timeline
 from metrics.parameters import Parameters
 from state.action import ApplyParameters, Isolate, Pause, Reply
 from state.governor_inputs import ConfigReloaded, InvariantBroken
-from state.healing.governance import STEPS_MAX
 from state.healing.pending_writes import LATE_MAX_S
 from state.machine.event import Event, EventKind as E, Phase
 from state.nodes.isolation import IsolationPolicy
+from state.qecs.strategies.steering import STEPS_MAX
 from testbed.repository import ROOT
 
 USUAL = Parameters()

@@ -51,7 +51,7 @@ class Reach:
 
     Attributes:
         allowance: the planner keeps it up to date.
-        refused: the settings that the cluster does not accept.
+        refused: the settings that the system does not accept.
         boldness: how many usual steps a full step is.
         policy: the settings, with the size of step that suits the problem.
     """
@@ -84,7 +84,7 @@ class Reach:
         return bool(distances(self.policy, [other], setting)[0] <= GUESS_DISTANCE_MIN * step_share)
 
     def may_set(self, setting: Parameters) -> bool:
-        """Whether the cluster has not refused the setting, and nothing like it has done harm."""
+        """Whether the system has not refused the setting, and nothing like it has done harm."""
         harmful = self.allowance.harmful
         return setting not in self.refused and (harmful is None or not self.is_near(setting, harmful))
 
@@ -105,7 +105,7 @@ class Course:
     look: Parameters  # the latest setting that was chosen for its promise
     heading: Parameters | None  # a setting that held the limits lately, or a last resort; it goes there first
     is_opening: bool  # nothing but the guess has led it so far, and the fault may still grow
-    is_hurried: bool  # it knows the way, or the cluster has collapsed, so it does not wait to learn the delay
+    is_hurried: bool  # it knows the way, or the system has collapsed, so it does not wait to learn the delay
     is_finished: bool = False  # it has reached its last setting, and can be judged
     ticks: int = 0
     fruitless_looks: int = 1  # since a setting last did better than the earlier one

@@ -46,7 +46,7 @@ class SearchEvidence:
     Attributes:
         broken: the KPIs that the search is about.
         is_known_way: whether the trial heads for values that held the limits until somebody changed them.
-        is_collapse: whether the cluster had collapsed when the trial began.
+        is_collapse: whether the system had collapsed when the trial began.
     """
 
     def __init__(self, policy: HealingPolicy, experience: Experience) -> None:
@@ -203,7 +203,7 @@ class SearchEvidence:
     def _is_obvious(self, check: _Check) -> bool:
         """Whether a check has swung the KPIs by much more than they now move by themselves.
 
-        A cluster that collapses and recovers follows no simple lag, so its fitted response leaves too much in doubt.
+        A system that collapses and recovers follows no simple lag, so its fitted response leaves too much in doubt.
         """
         stays = self._experience.stays
         losses = self._experience.summed_losses()

@@ -1,6 +1,6 @@
 """Remembers the KPIs under each setting of a search, and says what any setting would give now.
 
-The answers are many equally likely *outcomes*, so that they also show how sure they are. Where the cluster responds
+The answers are many equally likely *outcomes*, so that they also show how sure they are. Where the system responds
 late, each sample counts for the setting that was in force so much earlier.
 """
 
@@ -44,12 +44,12 @@ class Stay(NamedTuple):
 
 
 class Experience:
-    """The latest samples of one cluster; volatile.
+    """The latest samples of one system; volatile.
 
     Attributes:
         is_new: whether the latest tick has completed a sample.
         held_samples: those since the parameters last changed, whether or not the KPIs show that yet.
-        response: how late the cluster responds; None while that is unknown.
+        response: how late the system responds; None while that is unknown.
     """
 
     def __init__(self, policy: HealingPolicy) -> None:
@@ -87,7 +87,7 @@ class Experience:
             means = {name: fmean(tick.kpis[name] for tick in self._ticks) for name in kpis}
             is_held = bool(self._record) and self._record[-1].setting == setting
             self.held_samples = self.held_samples + 1 if is_held else 1
-            if self.held_samples == SAMPLES_MAX + DELAY_MAX:  # the cluster may respond otherwise the next time
+            if self.held_samples == SAMPLES_MAX + DELAY_MAX:  # the system may respond otherwise the next time
                 self.response = None
                 self._drop_fit()
             self._record.append(_Sample(setting, means, is_step_back))

@@ -1,7 +1,7 @@
-"""Finds how late a cluster responds to its parameters, from the course of one loss.
+"""Finds how late a system responds to its parameters, from the course of one loss.
 
 A change of parameters bends the course a fixed time later, and the way back bends it the other way. Each possible delay
-is scored by how much of the course such bends explain, beyond what the cluster does by itself: noise, drift, the onset
+is scored by how much of the course such bends explain, beyond what the system does by itself: noise, drift, the onset
 of a fault, and a rhythm. The changes come at uneven intervals, so no rhythm bends the course at all the right times.
 
 Time is counted in samples.

@@ -44,12 +44,12 @@ NEW_FAULT_RISE = 0.02  # and by this much more, has a new cause
 
 
 class Search:
-    """The search for one cluster; volatile.
+    """The search for one system; volatile.
 
     Attributes:
         evidence: what it has found out.
         reach: the steps that it may take.
-        is_new_problem: the cluster has changed since the latest trial, so a pause after that one does not apply.
+        is_new_problem: the system has changed since the latest trial, so a pause after that one does not apply.
     """
 
     def __init__(self, policy: HealingPolicy) -> None:
@@ -76,7 +76,7 @@ class Search:
 
     @property
     def delay_ticks(self) -> int | None:
-        """How late the cluster responds; None until that is sure."""
+        """How late the system responds; None until that is sure."""
         return self._experience.delay_ticks
 
     @property
@@ -143,11 +143,11 @@ class Search:
         self.is_new_problem = False
 
     def note_refusal(self, setting: Parameters) -> None:
-        """Note a setting that the cluster does not accept."""
+        """Note a setting that the system does not accept."""
         self.reach.refused.add(setting)
 
     def forget_refusals(self) -> None:
-        """Let the refused settings be tried again, because the cluster may have refused all for a while."""
+        """Let the refused settings be tried again, because the system may have refused all for a while."""
         self.reach.refused.clear()
 
     def is_proven(self, earlier: Parameters, setting: Parameters) -> bool:
@@ -279,7 +279,7 @@ class Search:
     def _first_targets(self, present: Parameters, levers: Sequence[Lever]) -> Iterator[Parameters]:
         """Where a trial could head, the best first. As long as the KPIs have not responded, there are only guesses.
 
-        Without credit, the gain must be clear, or the cluster must have little left to lose.
+        Without credit, the gain must be clear, or the system must have little left to lose.
         """
         experience = self._experience
         if (last_resort := self._last_resort(present, levers[0])) is not None:

@@ -7,7 +7,8 @@ from state.healing import Change, HealingPolicy
 from state.healing.before_healing import BeforeHealing
 from state.healing.strategies.search.course import Allowance
 from state.healing.strategies.search.search import Search
-from state.healing.strategy import Plan, Situation, Step, Strategy
+from state.healing.strategies.search.small_steps import Lever, first_guess, step_towards
+from state.healing.strategy import Outlook, Plan, Situation, Step, Strategy
 from state.healing.trial import OpenTrial
 from state.healing.verdict import Claim, Support
 from state.healing.window import Figures
@@ -39,6 +40,16 @@ class SearchStrategy(Strategy):
             return None
         change = self._first_step(situation, self._policy.limits.broken(situation.assessment))
         return None if change is None else Plan(change, situation.need)
+
+    def suggest(self, outlook: Outlook) -> Change | None:
+        """The first step of a new search."""
+        policy, present = self._policy.with_approval(), outlook.present
+        lever = Lever.of(policy, present)
+        # Healing repeats its own searches, so only parameters that need an approval are worth a further proposal.
+        if outlook.attempts > 0 and len(lever) == len(Lever.of(self._policy, present)):
+            return None
+        step = step_towards(policy, present, first_guess(policy, present, lever, outlook.attempts))
+        return None if step == present else Change(APPROVED_SEARCH, step, "a search")
 
     def prepare_approved(self, situation: Situation) -> None:
         """Let the search also move the parameters that need an approval."""

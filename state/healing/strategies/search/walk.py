@@ -1,4 +1,4 @@
-"""Chooses the steps of a search in a cluster that responds promptly, so that one step can follow the other.
+"""Chooses the steps of a search in a system that responds promptly, so that one step can follow the other.
 
 The search takes the small step that promises most for its risk, until none is worth it. It then goes to the best
 setting that it has measured, and *checks* it by a step back and forth.
