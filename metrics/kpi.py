@@ -196,9 +196,9 @@ EVERY_KPI: Mapping[str, Kpi] = {**FLEET_CATALOGUE, **CATALOGUE}  # for tools tha
 OWN_KPI = Kpi("kpi", "1", "A KPI that the configuration declares.", limit=_at_most(0.0, 0.0), is_own=True)  # for alerts
 
 
-def declared(name: str, limit: Limit, unit: str | None) -> Kpi:
-    """A KPI of the owner's. It may be one of a QECS cluster that has no limit otherwise."""
-    kpi = CATALOGUE.get(name) or replace(OWN_KPI, name=name)
+def declared(name: str, limit: Limit, unit: str | None, known: Kpi | None = None) -> Kpi:
+    """A KPI of the owner's; `known` is the KPI of that name, if the kind of system has one."""
+    kpi = known or replace(OWN_KPI, name=name)
     return replace(kpi, unit=unit or kpi.unit, limit=limit, is_own=True)
 
 

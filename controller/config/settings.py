@@ -11,7 +11,7 @@ from fnmatch import fnmatchcase
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal, Self
 
-from pydantic import BaseModel, Field, JsonValue, SecretStr, create_model, model_validator
+from pydantic import BaseModel, Field, JsonValue, PrivateAttr, SecretStr, create_model, model_validator
 
 from controller.config.ledger_settings import LedgerSettings
 from controller.config.repair_settings import RepairSettings
@@ -643,12 +643,24 @@ class Config(Section):
     notify: NotifySettings = NotifySettings()
     api: ApiSettings = ApiSettings()
     log: LogSettings = LogSettings()
+    _is_program: bool = PrivateAttr(default=False)  # no setting: the server's answers show it
 
     @model_validator(mode="after")
     def _follow_counters(self) -> Self:
         if self.plant.kind == "fleet" and self.fleet.counts_at_balancer and self.schedule.interval_s > 1.0:
             object.__setattr__(self, "schedule", self.schedule.model_copy(update={"interval_s": 1.0}))
         return self
+
+    @property
+    def is_program(self) -> bool:
+        """Whether the system is an owner's program, which has only the declared KPIs and parameters."""
+        return self._is_program
+
+    def as_program(self, *, is_program: bool = True) -> Self:
+        """The same settings for an owner's program, or with `is_program=False` for a QECS cluster."""
+        config = self.model_copy()
+        config._is_program = is_program  # noqa: SLF001 - of this class
+        return config
 
     @property
     def auto_apply(self) -> bool:
@@ -729,7 +741,9 @@ class Config(Section):
         return tuple(name for name, table in self.kpi.items() if table.side is not None)
 
     def known_kpis(self) -> Mapping[str, Kpi]:
-        """The KPIs of the plant, with their default limits: a fleet has those with a signal."""
+        """The KPIs of the plant, with their default limits: a fleet has those with a signal, a program none."""
+        if self.is_program:
+            return {}
         if self.plant.kind != "fleet":
             return CATALOGUE
         missing = {ERROR_RATIO, SLOW_RATIO} - self.fleet.kpis
@@ -743,8 +757,9 @@ class Config(Section):
         known = dict(self.known_kpis())
         for name, table in self.kpi.items():
             if table.side is not None and table.healthy is not None:
-                known[name] = declared(name, Limit(Side(table.side), table.healthy), table.unit)
+                known[name] = declared(name, Limit(Side(table.side), table.healthy), table.unit, known.get(name))
         bounds = {"healthy", "critical"}
+        tables = {name: table for name, table in self.kpi.items() if name in known}
         return with_limits(
-            {name: table.model_dump(include=bounds, exclude_none=True) for name, table in self.kpi.items()}, known
+            {name: table.model_dump(include=bounds, exclude_none=True) for name, table in tables.items()}, known
         )
