@@ -1,7 +1,7 @@
 """Defines the verdict on one tick: the findings about its nodes, its KPIs, anomalies and forecasts.
 
-`cluster_assessor.py` makes it for a QECS cluster, and `fleet/assessor.py` for a fleet. What follows from it is decided
-by the governor.
+`cluster_assessor.py` makes it for a QECS cluster, `fleet/assessor.py` for a fleet, and `controller/program/assessor.py`
+for an owner's program. What follows from it is decided by the governor.
 
 The nodes come first, because what is wrong with one of them can be decided without the KPIs, anomalies and forecasts.
 
@@ -73,6 +73,7 @@ class Assessment:
         corrected_kpis: coherence and GAS by the good sensors alone; empty while all sensors work.
         retry_share: of the valid attempts of all nodes in this tick; NaN if unknown.
         work: what the nodes of a QECS cluster have done in the latest ticks; None for any other plant.
+        is_of_program: whether the plant is an owner's program, so that the names of its KPIs mean nothing.
     """
 
     tick: int
@@ -105,6 +106,7 @@ class Assessment:
     corrected_kpis: Mapping[str, KpiVerdict] = field(default_factory=dict)
     retry_share: float = math.nan
     work: ClusterWork | None = None
+    is_of_program: bool = False
 
     @property
     def trusted_kpis(self) -> Mapping[str, KpiVerdict]:

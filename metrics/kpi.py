@@ -76,6 +76,7 @@ class Kpi:
         meaning: a few words for operators, where the name does not explain itself.
         warning_limit: a limit for alerts alone, instead of `limit`: the result of a run does not depend on it.
         is_own: whether the owner has declared it.
+        is_known: whether its name means something to IACE. An owner's may equal that of a known KPI by chance.
     """
 
     name: str
@@ -87,6 +88,17 @@ class Kpi:
     meaning: str = ""
     warning_limit: Limit | None = None
     is_own: bool = False
+    is_known: bool = True
+
+    @property
+    def known_name(self) -> str:
+        """The key for tables of what IACE knows about single KPIs; "" if its name means nothing."""
+        return self.name if self.is_known else ""
+
+    @property
+    def label(self) -> str:
+        """Its name for people."""
+        return KPI_LABELS.get(self.known_name, self.name)
 
     def alert(self, ending: str) -> str:
         """The name of the alert for its limit; an owner's KPIs share theirs. `ending` is Unhealthy or Critical."""
@@ -193,7 +205,8 @@ REPORTED_ERRORS = replace(
 EVERY_KPI: Mapping[str, Kpi] = {**FLEET_CATALOGUE, **CATALOGUE}  # for tools that monitor all kinds of plants
 
 
-OWN_KPI = Kpi("kpi", "1", "A KPI that the configuration declares.", limit=_at_most(0.0, 0.0), is_own=True)  # for alerts
+# Stands for all of an owner's KPIs in alerts.
+OWN_KPI = Kpi("kpi", "1", "A KPI that the configuration declares.", 1, _at_most(0.0, 0.0), is_own=True, is_known=False)
 
 
 def declared(name: str, limit: Limit, unit: str | None, known: Kpi | None = None) -> Kpi:

@@ -52,6 +52,7 @@ class LimitForecast:
     in_s: float
     early_factor: float = RANGE_FACTOR  # from the start of the range to the estimate
     late_factor: float = RANGE_FACTOR  # from the estimate to the end of the range
+    is_known: bool = True  # as in `Kpi`
 
     @property
     def earliest_s(self) -> float:
@@ -77,7 +78,8 @@ class LimitForecast:
     def headline(self) -> str:
         """The forecast in a few words."""
         time_range = _range_text(self.earliest_s, self.latest_s)
-        return f"{KPI_LABELS.get(self.kpi, self.kpi)} will break its limit in {time_range}"
+        label = KPI_LABELS.get(self.kpi, self.kpi) if self.is_known else self.kpi
+        return f"{label} will break its limit in {time_range}"
 
     def __str__(self) -> str:
         """The forecast as a sentence without a full stop."""
@@ -89,6 +91,7 @@ class LimitForecaster:
     """Follows every KPI of one cluster that has a limit, which breaks after half of `persistence_ticks` outside it."""
 
     def __init__(self, catalogue: Mapping[str, Kpi], persistence_ticks: int = 30) -> None:
+        self._catalogue = catalogue
         self._trends = {
             name: _Trend(kpi, kpi.limit, persistence_ticks) for name, kpi in catalogue.items() if kpi.limit is not None
         }
@@ -117,8 +120,8 @@ class LimitForecaster:
             if trend.in_ticks is not None:
                 ticks = max(1, round(trend.in_ticks))
                 in_s = ticks * self._tick_s
-                factors = (trend.early_factor, trend.late_factor)
-                forecasts.append(LimitForecast(name, trend.value, trend.limit.healthy, ticks, in_s, *factors))
+                figures = (trend.value, trend.limit.healthy, ticks, in_s, trend.early_factor, trend.late_factor)
+                forecasts.append(LimitForecast(name, *figures, is_known=self._catalogue[name].is_known))
         return tuple(sorted(forecasts, key=lambda forecast: forecast.in_ticks))
 
     def _measure_pace(self, received_s: float) -> None:
@@ -130,15 +133,17 @@ class LimitForecaster:
 
     def _is_proven(self, kpi: str, drift: Drift) -> bool:
         """Whether a drift deserves a forecast, by its own evidence and by what the other KPIs show."""
+        known_name = self._catalogue[kpi].known_name
         support = 0.0
         for name, trend in self._trends.items():
-            if trend.drift is not None and trend.drift.is_visible and name not in (kpi, *STEADINESS_KPIS):
+            may_support = name != kpi and self._catalogue[name].known_name not in STEADINESS_KPIS
+            if trend.drift is not None and trend.drift.is_visible and may_support:
                 support += trend.drift.advantage
-        doubt = min(max(-DOUBT_WEIGHT * support, 0.0), DOUBT_MAX) - ADVANTAGE_RELIEF.get(kpi, 0.0)
+        doubt = min(max(-DOUBT_WEIGHT * support, 0.0), DOUBT_MAX) - ADVANTAGE_RELIEF.get(known_name, 0.0)
         if support > SUPPORT_MIN:
             surprise_min = max(1.0, SUPPORTED_SHORTNESS * drift.shortness)
         else:
-            surprise_min = LONE_SURPRISE_MIN.get(kpi, 1.0) * drift.shortness
+            surprise_min = LONE_SURPRISE_MIN.get(known_name, 1.0) * drift.shortness
         return drift.blocks >= self._trends[kpi].blocks_min and drift.is_proven(surprise_min, doubt)
 
 

@@ -731,6 +731,7 @@ class Observation:
         own_changes: what the controller has changed so recently that the plant is still settling.
         reported_gravity: None unless a QECS cluster brings its own.
         bad_state: the plant's own word for its state, such as "CRITICAL", if that is an alarm; else "".
+        unreadable: why each declared KPI without a value has none, such as "is null".
     """
 
     tick: int
@@ -746,6 +747,7 @@ class Observation:
     own_changes: frozenset[OwnChange] = frozenset()
     reported_gravity: ReportedGravity | None = None
     bad_state: str = ""
+    unreadable: Mapping[str, str] = field(default_factory=dict)
 
 
 def fleet_of(observation: Observation) -> tuple[Fleet, Topology]:

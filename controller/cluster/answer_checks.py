@@ -8,6 +8,7 @@ from functools import partial
 
 import numpy as np
 
+from controller.cluster.http_system import http_plant
 from controller.cluster.ledger.chain_audit import RULES, ChainAudit
 from controller.cluster.ledger.check_results import OTHER_RULES
 from controller.cluster.ledger.history_reader import height_of, read_pages
@@ -52,9 +53,7 @@ def survey_cluster(config: Config) -> Survey:
     url = config.plant.url or ""
     timeout_s = config.plant.connect_s
     headers = plant_headers(config.plant)
-    with closing(
-        HttpPlant(url, deadline_s=timeout_s, headers=headers, is_thorough=True, own_kpis=config.own_kpis)
-    ) as plant:
+    with closing(http_plant(config, deadline_s=timeout_s, is_thorough=True)) as plant:
         survey = Survey(plant.connect(timeout_s))
         reads: list[tuple[Capability | None, Callable[[], object]]] = [
             (None, partial(_check_ticks, plant, survey, config)),

@@ -21,9 +21,9 @@ def check_plant(config: Config) -> str:
     """Check each answer of the governed cluster; further lines say which route would add what."""
     with remedy(_START, IaceError), remedy(_CORRECT, InvalidAnswerError, UnsupportedError):
         survey = survey_cluster(config)
-    published = {} if survey.latest is None else survey.latest.kpis
-    missing = [name for name in config.own_kpis if name not in published]
-    require(not missing, f"the cluster does not publish {', '.join(missing)}", "publish it, or correct [kpi.NAME]")
+    unreadable = {} if survey.latest is None else survey.latest.unreadable
+    causes = "; ".join(f"the KPI {name} {cause}" for name, cause in unreadable.items())
+    require(not causes, causes, "publish each as a number, or correct [kpi.NAME]")
     require(not survey.problems, ". ".join(survey.problems), _CORRECT)
     present = None if survey.latest is None else survey.latest.parameters
     unusable = "; ".join(() if present is None else healing_policy(config).problems(present).values())

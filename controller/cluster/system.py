@@ -15,10 +15,9 @@ from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING
 
-from controller.config.secrets import plant_headers
+from controller.cluster.http_system import ESSENTIAL_CHECKS, HttpSystem
 from controller.loop.scenario import PlannedFaults, Scenario
 from controller.loop.system_kind import PlantOptions, ServedPlant, SystemKind
-from controller.runtime.clock import SystemClock
 from controller.runtime.plant import Plant
 from metrics.assessment import PlantAssessor
 from state.machine.event import Phase
@@ -29,8 +28,6 @@ if TYPE_CHECKING:
     from controller.loop.phases.session import Session, Ticking
     from controller.runtime.leadership.plant_lease import LeaseKeeper
     from state.exit_codes import PhaseResult
-
-ESSENTIAL_CHECKS = ("plant.answers", "telemetry.round_trip")  # an error here puts all measurements in doubt
 
 
 class ClusterSystem(SystemKind):
@@ -140,30 +137,8 @@ class EmbeddedCluster(ClusterSystem):
         return None if host is None else EmbeddedLeaseKeeper(host)
 
 
-class HttpCluster(ClusterSystem):
+class HttpCluster(HttpSystem, ClusterSystem):
     """A cluster at `plant.url`."""
-
-    def make_plant(self, options: PlantOptions) -> Plant:
-        """Create its client; `ConfigInvalidError` if the address or the token file is invalid."""
-        from controller.cluster.plants.http import HttpPlant
-
-        del options
-        plant = self.config.plant
-        headers = plant_headers(plant)
-        return HttpPlant(
-            plant.url or "",
-            deadline_s=plant.deadline_s,
-            headers=headers,
-            monotonic_s=SystemClock().monotonic_s,
-            own_kpis=self.config.own_kpis,
-        )
-
-    def make_lease_keeper(self, host: object | None) -> LeaseKeeper:
-        """Keep the lease at the cluster."""
-        from controller.cluster.plants.http import HttpLeaseKeeper
-
-        del host
-        return HttpLeaseKeeper(self.config.plant.url or "", headers=plant_headers(self.config.plant))
 
     def check_plant(self) -> str:
         """Check that the cluster answers, and list what IACE can do with it."""

@@ -12,6 +12,7 @@ from urllib.parse import urlsplit
 from controller.commands import parser as cli
 from controller.commands.client import client_of, refused, show
 from controller.commands.status_names import NODE_STATUSES, SERVER_STATUSES
+from controller.runtime.system_names import PROGRAM
 from controller.runtime.terminal import wrapped
 from metrics.errors import PlantUnavailableError
 from metrics.kpi import EVERY_KPI
@@ -67,8 +68,8 @@ def add_commands(commands: cli.Commands) -> None:
 
     explain = cli.add_command(commands, "explain", _explain)
     names = (
-        "name of a server, service, group, metric (error_ratio), alert (IaceStorm) or proposal, an event's number, or "
-        "a term of QECS (HARU, CAF, I_eff, gravity well)"
+        "name of a server, service, group, metric (error_ratio), parameter, alert (IaceStorm) or proposal, an event's "
+        "number, or a term of QECS (HARU, CAF, I_eff, gravity well)"
     )
     cli.suggest(cli.add_argument(explain, "subject SUBJECT", names, type=cli.name), tuple(EVERY_KPI))
     cli.add_argument(explain, "words WORD", "further words of a term", nargs="*")
@@ -152,8 +153,9 @@ def _explain(options: argparse.Namespace) -> int:
     """Explain why a server is in service or not; also a service, an alert or an event.
 
     Explain why a server is in service or isolated; the state of a service, a group or a metric; what an alert means and
-    what to do now; what a proposal waits for; or why an event happened. For a term of QECS: what it is, its values and
-    limits now, and what IACE last did about it.
+    what to do now; what a proposal waits for; or why an event happened. For a parameter: its value, yours, its
+    trials, and why IACE holds back. For a term of QECS: what it is, its values and limits now, and what IACE last did
+    about it.
 
     With --at, explain from the data directory what IACE did with a server at a past time: why, what refused, and what
     followed.
@@ -194,12 +196,20 @@ def _explain_present(options: argparse.Namespace) -> int:
         code = refused(options, refusal)
         meant = list(refusal.answer.get("suggestions") or ())
         if refusal.status == HTTPStatus.NOT_FOUND and not meant:
-            sys.stderr.write("iace: for valid names see iace nodes, iace clusters and iace proposals list\n")
+            sys.stderr.write(f"iace: {_valid_names(client)}\n")
         if options.format == "text" and len(meant) == 1:
             show(options, client.get("api", "explain", meant[0])["data"], "screens.explanation.explanation")
         return code
     explained = answer if options.format == "json" else _in_context(answer, client)
     return show(options, answer, "screens.explanation.explanation", explained)
+
+
+def _valid_names(client: ApiClient) -> str:
+    """Say which subjects `iace explain` knows."""
+    state: StateFields = client.get("api", "control", "state")["data"]
+    if state.get("system") == PROGRAM:
+        return "name one of your KPIs or parameters, an alert, or a proposal of iace proposals list"
+    return "for valid names see iace nodes, iace clusters and iace proposals list"
 
 
 def _print_run(options: argparse.Namespace) -> bool:

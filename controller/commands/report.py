@@ -31,8 +31,8 @@ def _report(options: argparse.Namespace) -> int:
 
     Begin with the totals: the incidents, and the failed and slow requests with IACE and with the balancer alone. Then
     show for each service which servers IACE drained, which it would have drained if it had been allowed to act, how
-    many bad requests that would have avoided, and whether a healthy server was among them. For a QECS cluster, list
-    the problems that IACE has reported.
+    many bad requests that would have avoided, and whether a healthy server was among them. For a program or a QECS
+    cluster, list the problems that IACE has reported, and each trial with its values and the KPIs before and after.
 
     With --html, write a page with each incident: its evidence, the actions, and what users got before and after.
 
@@ -56,7 +56,7 @@ def _report(options: argparse.Namespace) -> int:
         print_end(options, client)
         raise
     if not services and chosen is None and options.format != "json":  # JSON is always a list of services
-        return show(options, client.get("api", "problems", last_s=options.last)["data"], "tables.problem_report")
+        return show(options, client.get("api", "problems", last_s=options.last)["data"], "screens.healing.report")
     problems = {service["service"]: service.get("problem") for service in services}
     names = list(problems) if chosen is None else [chosen]
     documents = []

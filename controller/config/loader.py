@@ -164,7 +164,7 @@ def check_plant_kind(config: Config, source: str) -> None:
         "fleet.actuator names a load balancer": (fleet.actuator.balancer, "fleet"),
         "fleet.signals names the metrics of servers": (fleet.signals, "fleet"),
         "plant.recording names a recording": (plant.recording, "replay"),
-        "plant.url names a server": (plant.url, 'http" for a QECS cluster, or "fleet'),
+        "plant.url names a server": (plant.url, 'http" for a program or a QECS cluster, or "fleet'),
     }
     for sign, (setting, kind) in signs.items():
         if setting and "kind" not in plant.model_fields_set:

@@ -1,9 +1,8 @@
 """Checks the rules that involve several settings, or need more than a limit."""
 
-import math
 import operator
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 
 from controller.config.check_names import ACCEPTABLE_CHECKS, checks_named_by
 from controller.config.marks import System, system_of
@@ -16,6 +15,7 @@ from controller.sources.settings import fleet_problems
 from metrics.errors import ConfigInvalidError
 from metrics.kpi import Limit, Side
 from metrics.parameters import PARAMETER_BOUNDS
+from metrics.readings import VALUE_MAX
 from state.nodes.repair_policy.policy import PLACEHOLDERS
 
 _HEADER = re.compile(r"[A-Za-z0-9-]+")
@@ -35,7 +35,6 @@ _RESERVED_KPI = re.compile(
 )
 OWN_PARAMETERS_MAX = 12
 OWN_KPIS_MAX = 20
-VALUE_MAX = 1e15  # whole numbers up to here are exact as floats
 
 _ORIGIN = re.compile(r"https?://[^\s/?#@]+")
 
@@ -61,13 +60,18 @@ def rule_problems(config: Config) -> Problems:
         _addresses,
         _notify,
         _repairs,
-        _kpis,
-        _parameters,
+        _declarations,
         _fleet,
         _services,
         _for_servers,
     ):
         yield from rule(config)
+
+
+def declaration_problems(config: Config) -> Problems:
+    """What is wrong with the KPIs and parameters, for the kind of system that `config.is_program` says."""
+    yield from _kpis(config)
+    yield from _parameters(config)
 
 
 def size_problem(sizes: Sequence[int], config: Config) -> str:
@@ -215,6 +219,12 @@ def _repairs(config: Config) -> Problems:
         yield "repair.command", "is needed as the first step, before repair.further_commands"
 
 
+def _declarations(config: Config) -> Problems:
+    """The problems for the kind of system that the declarations suit best, since only a connection shows the kind."""
+    candidates = (config.as_program(), config) if config.may_be_program else (config,)
+    yield from min((list(declaration_problems(candidate)) for candidate in candidates), key=len)
+
+
 def _kpis(config: Config) -> Problems:
     catalogue = config.known_kpis()
     if sum(table.side is not None for table in config.kpi.values()) > OWN_KPIS_MAX:
@@ -226,6 +236,8 @@ def _kpis(config: Config) -> Problems:
             yield path, "IACE knows the side and the unit of this KPI: set only healthy and critical"
         elif default is not None:
             yield from _order_of_limits(path, default.moved(table.healthy, table.critical))
+        elif config.is_program and table.side is None:
+            yield path, 'a KPI of your own needs its side: set side = "at_least" or "at_most"'
         elif config.plant.kind == "fleet" or table.side is None:
             limited = ", ".join(kpi.name for kpi in catalogue.values() if kpi.alert_limit is not None)
             own = "" if config.plant.kind == "fleet" else '. For a KPI of your own, set side = "at_least" or "at_most"'
@@ -239,6 +251,8 @@ def _kpis(config: Config) -> Problems:
             yield path, "IACE uses this name itself: publish the KPI under another one"
         elif table.healthy is None:
             yield path, "a KPI of your own needs its limit: set healthy"
+        elif max(abs(table.healthy), abs(table.critical or 0.0)) >= VALUE_MAX:  # no reading could break such a limit
+            yield path, f"expected limits between {-VALUE_MAX:g} and {VALUE_MAX:g}"
         else:
             yield from _order_of_limits(path, Limit(Side(table.side), table.healthy, table.critical))
 
@@ -256,19 +270,21 @@ def _parameters(config: Config) -> Problems:
     for name, table in config.parameters.items():
         if config.plant.kind == "fleet":
             yield f"parameters.{name}", 'servers behind a load balancer have no parameters; they need kind = "http"'
-        elif problem := _parameter_problem(name, table):
+        elif problem := _parameter_problem(name, table, {} if config.is_program else PARAMETER_BOUNDS):
             yield f"parameters.{name}", problem
 
 
-def _parameter_problem(name: str, table: ParameterSettings) -> str:
+def _parameter_problem(name: str, table: ParameterSettings, bounds: Mapping[str, tuple[float, float]]) -> str:
+    """What is wrong with a parameter; `bounds` has those that the kind of system has by itself."""
     low, high = table.range_of(name)
-    lowest, highest = PARAMETER_BOUNDS.get(name, (-VALUE_MAX, VALUE_MAX))
+    lowest, highest = bounds.get(name, (-VALUE_MAX, VALUE_MAX))
+    lacks_range = name not in bounds and None in (table.min, table.max)
     rules = (
         (not _DECLARED_NAME.fullmatch(name), _NAME_RULE),
-        (math.isnan(low + high), f"a parameter of your own needs min and max{suggestion(name, PARAMETER_BOUNDS)}"),
+        (lacks_range, f"a parameter of your own needs min and max{suggestion(name, bounds)}"),
         (low >= high, f'min ({low:g}) must be below max ({high:g}); to keep a value, set mode = "observe"'),
         (low < lowest or high > highest, f"expected a range within {lowest:g} to {highest:g}"),
-        (table.whole and name in PARAMETER_BOUNDS, "this parameter of a QECS cluster is no whole number"),
+        (table.whole and name in bounds, "this parameter of a QECS cluster is no whole number"),
         (table.whole and bool(low % 1 or high % 1), "min and max of a whole number must be whole too"),
     )
     return next((problem for is_broken, problem in rules if is_broken), "")
@@ -280,4 +296,4 @@ def _for_servers(config: Config) -> Problems:
         return
     for path, _ in settings_by_path(config.model_dump(exclude_defaults=True)):
         if system_of(path) is System.SERVERS and path != "services.*.mode":
-            yield path, "applies only to servers behind a load balancer, and not to a cluster: remove it"
+            yield path, 'applies only to servers behind a load balancer, and not with plant.kind = "http": remove it'

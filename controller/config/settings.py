@@ -250,8 +250,8 @@ class PlantSettings(Section):
     """The governed system and how to reach it."""
 
     kind: Literal["embedded", "http", "replay", "fleet"] = "embedded"
-    """Kind of plant: `embedded` runs in this process and in virtual time, `http` is a QECS server, `replay` observes a
-    recording, `fleet` is any servers behind a load balancer."""
+    """Kind of plant: `embedded` runs in this process and in virtual time, `http` is a QECS server or a program of your
+    own, `replay` observes a recording, `fleet` is any servers behind a load balancer."""
     mode: Literal["observe", "approve", "act"] = "act"
     """What IACE does about a bad node or a broken limit: `observe` reports it, `approve` waits for your approval, and
     `act` isolates and heals. A service or a parameter may have its own mode."""
@@ -336,7 +336,7 @@ class ScheduleSettings(Section):
 
 
 class KpiSettings(Section):
-    """The limits of one KPI. With a `side`, it declares any number that a cluster publishes under this name."""
+    """The limits of one KPI. With a `side`, it declares any number that the system publishes under this name."""
 
     side: Literal["at_least", "at_most"] | None = None
     """Whether the healthy values are at least or at most `healthy`. Only for a KPI of your own."""
@@ -351,7 +351,8 @@ class KpiSettings(Section):
 class ParameterSettings(Section):
     """A parameter that [healing](qecs/own-system.md) may change.
 
-    One of your own replaces the four of a QECS cluster. Give these a table too, if IACE should still change them.
+    In a QECS cluster, one of your own replaces the four usual ones. Give these a table too, if IACE should still change
+    them. For a program, their names mean nothing.
     """
 
     min: float | None = None
@@ -655,6 +656,11 @@ class Config(Section):
     def is_program(self) -> bool:
         """Whether the system is an owner's program, which has only the declared KPIs and parameters."""
         return self._is_program
+
+    @property
+    def may_be_program(self) -> bool:
+        """Whether the server may turn out to be an owner's program, which has at least one KPI of its own."""
+        return self.plant.kind == "http" and bool(self.own_kpis)
 
     def as_program(self, *, is_program: bool = True) -> Self:
         """The same settings for an owner's program, or with `is_program=False` for a QECS cluster."""

@@ -17,6 +17,7 @@ SYSTEMS = {  # by `plant.kind`
     "replay": "controller.cluster.system:RecordedCluster",
     "fleet": "controller.fleet.system:FleetSystem",
 }
+PROGRAM_SYSTEM = "controller.program.system:ProgramSystem"  # in place of "http", see `identification.py`
 COMMON_PARTS = "controller.common_parts:SystemParts"  # what every system gets
 
 
@@ -37,5 +38,5 @@ class SystemPolicies(ABC):
 
 def declared_system(config: Config) -> SystemPolicies:
     """Load the configured kind of system."""
-    kind: type[SystemPolicies] = resolve_name(SYSTEMS[config.plant.kind])
+    kind: type[SystemPolicies] = resolve_name(PROGRAM_SYSTEM if config.is_program else SYSTEMS[config.plant.kind])
     return kind(config)

@@ -24,6 +24,7 @@ from typing import TYPE_CHECKING
 
 from controller.config.changes import changed, fixed
 from controller.config.files import DEFAULT_FILE
+from controller.config.identification import presumed
 from controller.config.loader import fingerprint
 from controller.config.policies import assessor, retention
 from controller.config.settings import Config
@@ -32,6 +33,7 @@ from controller.loop.lifecycle.daemon_queries import DaemonQueries, Measured
 from controller.loop.lifecycle.older_events import OlderEvents
 from controller.loop.lifecycle.phase_runner import PhaseRunner
 from controller.loop.lifecycle.plant_connection import Job, PlantConnection
+from controller.loop.lifecycle.plant_identity import SYSTEM_NOTE
 from controller.loop.lifecycle.resumption import CLOCK_NOTE, TRIM_TICKS, resumed_record, resumed_s, steady_clock
 from controller.loop.loop import Loop
 from controller.loop.plant_time import PlantTime
@@ -137,7 +139,7 @@ class Daemon(DaemonQueries):
         self.stepping_down = ""  # who requested that another controller leads, and why; "" without a request
         self.ended = threading.Event()  # set when it has ended
         self.report_asked = threading.Event()  # set when a report is requested
-        self._job = job
+        self._job = job = replace(job, config=presumed(job.config, journal.noted(SYSTEM_NOTE)))
         self._config = job.config
         self._lease = lease
         self._console = console
@@ -202,6 +204,11 @@ class Daemon(DaemonQueries):
         return bool(self.stepping_down) or isinstance(self.error, errors.NotLeaderError)
 
     @property
+    def _judged(self) -> str:
+        """What IACE judges without measurements."""
+        return "no KPI" if self._config.is_program else "no server"
+
+    @property
     def _loop(self) -> Loop | None:
         """The loop over the connected plant."""
         return self._controller.loop
@@ -249,6 +256,8 @@ class Daemon(DaemonQueries):
             return Answer(accepted=False, text=f"nothing was changed: {self._config_refused}")
         names = changed(self._config, new)
         with self._locked(COMMAND_WAIT_S):
+            if new.is_program != self._config.is_program:
+                return Answer(accepted=False, text="nothing was changed: IACE has connected meanwhile, so try again")
             if not names:
                 self._match_proposed_settings(by)  # a proposal may have been approved after its settings were loaded
                 return Answer(accepted=True, text="nothing has changed")
@@ -270,7 +279,7 @@ class Daemon(DaemonQueries):
     def _changed_config(self) -> Config | None:
         """Read the configuration again; None if it cannot be reloaded, with the reason in `_config_refused`."""
         try:
-            new = self._job.load_config()
+            new = self.connection.fitted(self._job.load_config())
         except errors.ConfigInvalidError as invalid:
             self._config_refused = str(invalid)
             return None
@@ -544,7 +553,10 @@ class Daemon(DaemonQueries):
         """Try to connect to the plant, if the next attempt is due."""
         if not self._controller.is_connection_due:
             return None
-        self._runner = self.connection.connect(self._config)
+        try:
+            self._runner = self.connection.connect(self._config)
+        finally:  # the kind of system is known even if a later step of the connection fails
+            self._config = self._config.as_program(is_program=self.connection.job.config.is_program)
         self._sync_calendar()
         self._match_proposed_settings("a restart")
         return self._runner
@@ -584,7 +596,7 @@ class Daemon(DaemonQueries):
                 self._unreachable = str(silence)
                 self._console.say(f"{silence}; retrying until it answers")
         elif self._controller.is_plant_silent:
-            self._console.say(f"no measurements, so IACE judges no server: {silence}")
+            self._console.say(f"no measurements, so IACE judges {self._judged}: {silence}")
             self._runner.checks = None
             self._runner = None
             self._unreachable = str(silence)

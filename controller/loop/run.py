@@ -14,14 +14,18 @@ from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 
+from controller.config.identification import presumed
 from controller.config.policies import retention
+from controller.config.settings import Config
 from controller.loop.lifecycle.cleanup import Leftover, leftovers, still_isolated
 from controller.loop.lifecycle.driver import Driver
 from controller.loop.lifecycle.plant_connection import Job, PlantConnection, new_record
 from controller.loop.loop import Loop
+from controller.loop.phases.follower import Follower
 from controller.loop.phases.session import Session, Ticking, settled
 from controller.loop.plant_time import PlantTime
 from controller.loop.scenario import PlannedFaults
+from controller.loop.system_kind import SystemKind
 from controller.runtime import crash_report, signals
 from controller.runtime.clock import SteadyClock
 from controller.runtime.data_dir import JOURNAL, PROPOSALS, TELEMETRY, new_run, remove_old_runs, run_directory
@@ -62,6 +66,7 @@ def execute(job: Job, console: RunConsole, *, fail_on_isolation: bool = False) -
 
     With `fail_on_isolation`, a run that would have isolated a node does not end with 0.
     """
+    job = replace(job, config=presumed(job.config))
     job.last_scrape.require_possible()
     report_files.require_writable(job.report_dir)
     with DirectoryLease(job.data_dir), report_files.reserved(job.report_dir):
@@ -88,11 +93,8 @@ class _Run:
         self._connection = PlantConnection(
             job, run_directory(job.data_dir, number), journal, store, self._record, console
         )
-        self._system = self._connection.system
-        self._follower = self._connection.follower
         self._common_parts = self._connection.common_parts
         self._job = job
-        self._config = job.config
         self._console = console
         self._number = number
         self._leftovers = left
@@ -105,6 +107,20 @@ class _Run:
         self._undecided_reasons: list[str] = []  # by the lifecycle so far; counts even if the run is stopped
         self._final_facts = Facts()  # what the end of the lifecycle contributes to the outcome
         self._fail_on_isolation = False
+
+    # These three follow the kind of system, which the connection shows.
+
+    @property
+    def _config(self) -> Config:
+        return self._connection.job.config
+
+    @property
+    def _system(self) -> SystemKind:
+        return self._connection.system
+
+    @property
+    def _follower(self) -> Follower:
+        return self._connection.follower
 
     def finish(self, *, fail_on_isolation: bool) -> Finished:
         """Drive the run to its end and write the report."""
@@ -142,10 +158,11 @@ class _Run:
         connection = self._connection
         plant = connection.plant
         prepare(config)
-        ledger_phase = self._system.ledger_phase(self._follower) if self._job.only_ledger else None
-        if self._job.only_ledger and ledger_phase is None:
-            raise errors.ConfigInvalidError("--only-ledger", ["needs a QECS cluster: name it with --url"])
+        if not config.may_be_program:  # no answer can change the kind, so a wrong flag needs no connection
+            self._ledger_phase()
         info = plant.connect(config.plant.connect_s)
+        config = connection.identify(config, info)
+        ledger_phase = self._ledger_phase()
         if not info.real_time:
             connection.plant_clock = connection.virtual
         self._require_scenario_possible(info)
@@ -174,6 +191,15 @@ class _Run:
             driver.run_to_end()
         if driver.error is not None:
             raise driver.error
+
+    def _ledger_phase(self) -> Callable[[Session], Ticking[PhaseResult]] | None:
+        """The checks of `--only-ledger`; None without that flag, and `ConfigInvalidError` without a ledger."""
+        if not self._job.only_ledger:
+            return None
+        ledger_phase = self._system.ledger_phase(self._follower)
+        if ledger_phase is None:
+            raise errors.ConfigInvalidError("--only-ledger", ["needs a QECS cluster: name it with --url"])
+        return ledger_phase
 
     def _drive_in_real_time(self, driver: Driver) -> None:
         from controller.loop import scheduler  # noqa: PLC0415 - a virtual run need not wait for it

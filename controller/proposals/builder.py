@@ -175,11 +175,12 @@ def _nothing_to_change(record: RunRecord, margins: Mapping[str, float]) -> Findi
         summary = f"{spared['heading']} {'; '.join(reasons[:LISTED_MAX])}. {spared['advice']}"
         return Finding("node", "Check the bad nodes that were not isolated", summary, ("not isolated",))
     margins_text = ", ".join(f"{name} {margin:+.3g}" for name, margin in margins.items()) or "none is known"
+    of_nodes = "" if record.is_of_program else "no node had to be isolated repeatedly, no budget was exhausted, and "
     return Finding(
         kind="none",
         title="Change nothing",
-        summary="Nothing in this run calls for a change: no node had to be isolated repeatedly, no budget was "
-        f"exhausted, and no KPI ended outside its limits. Margins over the last ticks: {margins_text}.",
+        summary=f"Nothing in this run calls for a change: {of_nodes}"
+        f"no KPI ended outside its limits. Margins over the last ticks: {margins_text}.",
         subjects=("nothing",),
         evidence={"margins": margins},
     )

@@ -289,7 +289,7 @@ def threshold_findings(record: RunRecord, situation: Situation) -> Iterator[Find
             outside = sum(kpi.limit.status(value) is not KpiStatus.HEALTHY for value in values)
             if outside >= ALWAYS * len(values):
                 yield _always(kpi, kpi.limit, values, outside)
-    wells = _governed(record, WELLS)
+    wells = [] if record.is_of_program else _governed(record, WELLS)
     if len(wells) >= TICKS_MIN:
         fired = sum(value > 0 for value in wells)
         unusual = sorted({anomaly.node for anomaly in record.anomalies if anomaly.node is not None})[:NAMED_MAX]
@@ -307,7 +307,7 @@ def _governed(record: RunRecord, name: str, *, without_wells: bool = False) -> l
     `without_wells` excludes ticks with a gravity well, which breaks all limits.
     """
     history = record.history
-    wells = history.values.get(WELLS) or [0.0] * len(history.phases)
+    wells = (not record.is_of_program and history.values.get(WELLS)) or [0.0] * len(history.phases)
     return [
         value
         for phase, well_count, value in zip(history.phases, wells, history.values.get(name, ()), strict=False)
@@ -324,7 +324,7 @@ def _always(kpi: Kpi, limit: Limit, values: Sequence[float], outside: int) -> Fi
         title=f"Review the limit kpi.{kpi.name}.healthy",
         summary=f"{kpi.name} should be {relation} {quantity(limit.healthy)} but was not in {outside} of {len(values)} "
         f"ticks of governing (5 % below {quantity(low)}, median {quantity(middle)}, 5 % above {quantity(high)}). A "
-        "limit that is always broken tells you nothing: fix the cause, or set a limit that suits this plant.",
+        "limit that is always broken tells you nothing: fix the cause, or set a limit that suits this system.",
         subjects=(f"kpi.{kpi.name}.healthy",),
         evidence={
             "threshold": {

@@ -18,9 +18,9 @@ def forecast_findings(record: RunRecord, trials: Sequence[TrialSummary], situati
     if not forecasts or situation.unhealthy:  # a broken limit has its own proposal
         return
     if parameters is None:
-        obstacle = "IACE cannot change the parameters of this cluster"
+        obstacle = "IACE cannot change the parameters of this system"
     elif situation.environment is None:  # a preventive trial needs the model
-        obstacle = "IACE has no model of this cluster, so it tries other parameters only after a limit has broken"
+        obstacle = "IACE has no model of this system, so it tries other parameters only after a limit has broken"
     elif situation.command == GOVERN and config.preventive and config.healing.enabled and not record.dry_run:
         return
     else:
@@ -32,10 +32,10 @@ def forecast_findings(record: RunRecord, trials: Sequence[TrialSummary], situati
             yield trial
             return
         obstacle = "IACE knows no parameters that would prevent it"
+    examples = "the load or the data" if record.is_of_program else "the demand, the nodes' clocks or the network"
     yield Finding(
         kind="kpi",
         title=f"Find out why {', '.join(forecast.kpi for forecast in forecasts)} drifted towards the limit",
-        summary=f"{'. '.join(map(str, forecasts))}. {obstacle}. Look for what has changed slowly, such as the demand, "
-        "the nodes' clocks or the network.",
+        summary=f"{'. '.join(map(str, forecasts))}. {obstacle}. Look for what has changed slowly, such as {examples}.",
         subjects=tuple(f"{forecast.kpi} forecast" for forecast in forecasts),
     )

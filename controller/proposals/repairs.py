@@ -292,7 +292,7 @@ def step_finding(record: RunRecord, trials: Sequence[TrialSummary], situation: S
     elif not given_up:
         names = ", ".join(situation.unhealthy)
         if obstacle is None and terms.tunable and situation.environment is None:
-            obstacle = "it has no model of this cluster, and its search has not confirmed a better setting so far"
+            obstacle = "it has no model of this system, and its search has not confirmed a better setting so far"
         yield Finding(
             kind="kpi",
             title=f"{names} outside limits",
@@ -312,9 +312,9 @@ def _moments(findings: Sequence[Finding]) -> Iterator[Mapping[str, object]]:
 def _untunable(situation: Situation) -> str | None:
     """Why no parameter can be changed for these KPIs, None if one can."""
     if situation.parameters is None:
-        return "the plant does not show its parameters"
+        return "the system does not show its parameters"
     if not situation.settable:
-        return "the plant's parameters cannot be changed"
+        return "the system's parameters cannot be changed"
     policy = healing_policy(situation.config)
     if not policy.with_approval().movable(situation.parameters):
         return "it may change no parameter"
@@ -329,7 +329,7 @@ def _untreatable_kpis(names: str, obstacle: str | None, terms: Vocabulary) -> st
         reason = obstacle or "no setting in their whole range is expected to do clearly better"
         return (
             f"{names} ended outside limits, but IACE proposes no change of the parameters, because {reason}. Solve "
-            "that, or find what changed in the cluster's environment."
+            "that, or find what changed in the system's environment."
         )
     shared = "look at what all nodes share: a database, a release, the network, the load."
     if obstacle:
@@ -353,7 +353,8 @@ def _exhausted(record: RunRecord, situation: Situation) -> Iterator[Finding]:
     if not situation.unhealthy and is_over:
         return
     cause = f" Likely cause: {data['cause']}." if data.get("cause") else ""
-    remedy = data.get("remedy") or "look at demand, capacity, nodes and clocks"
+    suspects = "the load, and at what has changed" if record.is_of_program else "demand, capacity, nodes and clocks"
+    remedy = data.get("remedy") or f"look at {suspects}"
     moments = [{"seq": last.seq, "at_s": last.event.at_s, **data}]
     yield Finding(
         kind="kpi",

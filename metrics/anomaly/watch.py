@@ -259,7 +259,7 @@ class AnomalyWatch:
             unusual = onset or score >= self._ignored_scores.get(name, math.inf)
             if persistent > self._persistent.get(name, _Severity.NONE):
                 yield self._persistently_bad(verdict, score, at_s)
-            elif is_settling and name not in DEMAND_KPIS:
+            elif is_settling and self._catalogue[name].known_name not in DEMAND_KPIS:
                 if unusual:
                     self._usual_before.setdefault(name, float(scores.usual[index]))
             elif name in self._usual_before:

@@ -55,7 +55,7 @@ class ExportedMetric:
     def read(self, snapshot: ExportSnapshot) -> float | Durations | Mapping[Any, float] | None:
         """A single value, a histogram, or a value by label, or by a tuple of all labels; None if it is unknown."""
         if self.kpi:
-            return snapshot.kpis.get(self.kpi)
+            return None if self.kpi in snapshot.owners_kpis else snapshot.kpis.get(self.kpi)
         if self.each:
             key, items = attrgetter(*self.labels), getattr(snapshot, self.each)
             if self.source:

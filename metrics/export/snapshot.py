@@ -237,6 +237,7 @@ class ExportSnapshot:
         phase_results: phase to 1 (passed), 0 (failed) or -1 (undecided); absent before its end, or if skipped.
         phase_durations_s: phase to plant time, s.
         kpis: KPI to value, by catalogue name.
+        owners_kpis: those whose names mean nothing to IACE, so that none is exported as a known KPI of that name.
         kpi_limits: KPI and level ("healthy", "critical") to bound.
         kpi_signs: KPI with a limit to 1 if higher values are better, and otherwise -1.
         kpi_settling: KPI that measures change to whether it shows a change by the controller itself.
@@ -304,6 +305,7 @@ class ExportSnapshot:
     phase_results: Mapping[str, int] = field(default_factory=dict)
     phase_durations_s: Mapping[str, float] = field(default_factory=dict)
     kpis: Mapping[str, float] = field(default_factory=dict)
+    owners_kpis: frozenset[str] = frozenset()
     kpi_limits: Mapping[tuple[str, str], float] = field(default_factory=dict)
     scores: Mapping[str, float] = field(default_factory=dict)
     parameters: Mapping[str, float] = field(default_factory=dict)
@@ -405,7 +407,7 @@ class ExportSnapshot:
     def kpi_title(self) -> Mapping[tuple[str, str], float]:
         """The name by which people know each KPI that has a limit and a value."""
         known = (name for name, value in self.kpi_value.items() if not math.isnan(value))
-        return {(name, KPI_LABELS.get(name, name)): 1.0 for name in known}
+        return {(name, name if name in self.owners_kpis else KPI_LABELS.get(name, name)): 1.0 for name in known}
 
     @property
     def kpi_value(self) -> Mapping[str, float]:

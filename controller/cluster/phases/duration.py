@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 
 from controller.loop.loop import ProcessedTick
-from controller.loop.phases.session import Session, cadence
+from controller.loop.phases.session import Session, tick_length_s
 from metrics.observation import Capability
 from metrics.time_text import duration
 
@@ -22,12 +22,9 @@ def field_ticks(session: Session) -> int:
 
 
 def expected_duration(session: Session, observed: Sequence[ProcessedTick]) -> str:
-    """How long a run takes that has seen these first ticks. A rate that is not announced is measured."""
+    """How long a run takes that has seen these first ticks."""
     schedule = session.config.schedule
-    tick_s = session.info.interval_s
-    if not tick_s:
-        measured_s, _ = cadence(observed[1:], schedule.interval_s)  # the first tick may have been old
-        tick_s = measured_s or schedule.interval_s
+    tick_s = tick_length_s(session, observed)
     checking_ticks = schedule.persistence_ticks + transactions_ticks(session) + field_ticks(session)
     total_s = (checking_ticks + schedule.ticks) * tick_s
     return (

@@ -2,13 +2,21 @@
 
 from controller.cluster.phases.duration import expected_duration
 from controller.config.rules import size_problem
-from controller.loop.phases.session import Session, Ticking, connection_checks, settle, ticks, warm_up, within_limits
+from controller.loop.phases.session import (
+    STREAM_TICKS,
+    Session,
+    Ticking,
+    connection_checks,
+    settle,
+    ticks,
+    warm_up,
+    within_limits,
+)
 from metrics.errors import ConfigInvalidError
 from metrics.observation import Capability
 from state.exit_codes import PhaseResult
 from state.machine.event import Phase
 
-STREAM_TICKS = 5
 JUDGED_KPIS = ("coherence", "gas", "rsi")
 
 

@@ -1,8 +1,7 @@
 """Lists the checks of a QECS cluster that have neither passed nor failed, so that the status can show them."""
 
-from controller.cluster.plants.http import OWN_SYSTEM
 from controller.cluster.support import unavailable_checks
-from controller.loop.phases.session import NOT_PUBLISHED, Session
+from controller.loop.phases.session import NOT_PUBLISHED, Session, unusable_parameters
 from state.exit_codes import NO_RESULT
 from state.machine.event import EventKind
 
@@ -30,8 +29,6 @@ def unchecked(session: Session) -> dict[str, str]:
                 reasons[check.name] = check.message
             else:
                 reasons.pop(check.name, None)
-    if session.info.system == OWN_SYSTEM:  # it has neither a ledger nor a field
-        reasons = {name: reason for name, reason in reasons.items() if not name.startswith(("ledger.", "field."))}
     assessment = session.loop.assessment
     for name, kpi in record.catalogue.items():
         reasons.pop(f"kpi.{name}", None)  # a published KPI is judged in every tick
@@ -42,7 +39,4 @@ def unchecked(session: Session) -> dict[str, str]:
             and session.expects(name)
         ):
             reasons[f"kpi.{name}"] = NOT_PUBLISHED
-    if session.loop.parameters is not None:
-        problems = session.loop.governor.healing.problems(session.loop.parameters)
-        reasons |= {f"parameter.{name}": f"{text}, so IACE does not heal by it" for name, text in problems.items()}
-    return reasons
+    return reasons | unusable_parameters(session)

@@ -1,7 +1,8 @@
 """Declares the routes and the JSON that IACE needs from a QECS cluster.
 
 The adapter and `iace doctor` check answers with these models. `docs/qecs/openapi.json` is generated from them.
-Unknown fields are ignored, and no type is converted: "0.97" and true are not numbers.
+Unknown fields are ignored, and no type is converted: "0.97" and true are not numbers. Only parameters and an owner's
+KPIs may be decimal numbers in a text.
 """
 
 import math
@@ -32,6 +33,7 @@ from controller.runtime import plant
 from metrics.kpi import CATALOGUE
 from metrics.observation import Capability, Floats
 from metrics.parameters import Parameters
+from metrics.readings import as_reading
 
 WHOLE_MAX = 2**63 - 1
 NODES_MAX = 1_000_000
@@ -53,7 +55,7 @@ _BODY_FIELDS = {  # by the kind of block
     "commit": ("entry",),
     "tick": ("committed", "paid", "received", "emitted", "burned"),
 }
-_KPI_NAMES = {key: name for name, kpi in CATALOGUE.items() for key in (name, *kpi.aliases)}
+KPI_NAMES = {key: name for name, kpi in CATALOGUE.items() for key in (name, *kpi.aliases)}
 
 
 class MemberError(ValueError):
@@ -69,6 +71,12 @@ def as_number(value: object) -> float:
     except OverflowError:
         return math.nan
     return number if math.isfinite(number) else math.nan
+
+
+def _in_form_of(shown: object, value: float) -> object:
+    """A parameter's new value in the type that the server has shown: a text, a whole number or a fraction."""
+    number = int(value) if isinstance(shown, int | str) and value.is_integer() else value
+    return str(number) if isinstance(shown, str) else number
 
 
 def _is_reading(value: object) -> bool:
@@ -139,7 +147,7 @@ def _require_indices(name: str, indices: list[int], count: int, limit: int) -> N
 
 
 def _describe_kpis(schema: dict[str, Any]) -> None:
-    for key, name in _KPI_NAMES.items():
+    for key, name in KPI_NAMES.items():
         schema["properties"][key] = {"type": ["number", "null"], "description": CATALOGUE[name].help}
 
 
@@ -149,6 +157,7 @@ Amount = Annotated[plant.Tokens, PlainValidator(exact, json_schema_input_type=fl
 Units = Annotated[int, PlainValidator(to_units, json_schema_input_type=float | str)]
 Wholes = Annotated[list[Whole], Field(fail_fast=True)]
 Names = Annotated[list[str], Field(max_length=NODES_MAX, fail_fast=True), AfterValidator(_distinct)]
+Timestamp = Annotated[float, PlainValidator(_unix_time, json_schema_input_type=float | str)]
 Readings = Annotated[Floats, PlainValidator(_readings, json_schema_input_type=list[float | None])]
 
 
@@ -167,7 +176,7 @@ class Figures(Message):
         """All figures, with the catalogue's names in place of aliases; NaN for what is not a number."""
         figures: dict[str, float] = {}
         for key, value in (self.model_extra or {}).items():
-            name = _KPI_NAMES.get(key, key)
+            name = KPI_NAMES.get(key, key)
             number = as_number(value)
             if math.isnan(figures.get(name, math.nan)) or (key == name and not math.isnan(number)):
                 figures[name] = number
@@ -177,7 +186,7 @@ class Figures(Message):
     def _check_numbers(self, info: ValidationInfo) -> Self:
         if info.context == THOROUGH:
             for key, value in (self.model_extra or {}).items():
-                if key in _KPI_NAMES and not _is_reading(value):
+                if key in KPI_NAMES and not _is_reading(value):
                     raise MemberError(f"{key} should be a number or null, got {value!r}")
         return self
 
@@ -185,7 +194,7 @@ class Figures(Message):
 class Curvature(Figures):
     """The latest KPIs. This answer or the system's status must have at least one."""
 
-    timestamp: Annotated[float, PlainValidator(_unix_time, json_schema_input_type=float | str)]
+    timestamp: Timestamp
     """The time of the measurement, in Unix seconds or ISO 8601. Each new one is a tick."""
     safe_mode: bool | None = None
     """Whether the cluster is in its own safe mode."""
@@ -196,6 +205,24 @@ class SystemStatus(Figures):
 
     system_metrics: Annotated[Figures | None, BeforeValidator(_object_or_none)] = None
     """KPIs may also be nested here."""
+
+
+class ProgramFigures(Message):
+    """The KPIs of an owner's program by name. No name has a meaning, and a wrong value spoils only its own KPI."""
+
+    model_config = ConfigDict(extra="allow")
+
+
+class ProgramKpis(ProgramFigures):
+    """The latest KPIs of a program."""
+
+    timestamp: Timestamp
+
+
+class ProgramStatus(ProgramFigures):
+    """Further KPIs of a program, if there are any."""
+
+    system_metrics: Annotated[ProgramFigures | None, BeforeValidator(_object_or_none)] = None
 
 
 class Capabilities(Message):
@@ -237,16 +264,16 @@ class ParameterValues(Message):
     model_config = ConfigDict(extra="allow")
 
     def numbers(self) -> Parameters:
-        """The members that are numbers."""
-        values = {name: as_number(value) for name, value in (self.model_extra or {}).items()}
+        """The members that are numbers, bounded as `as_reading` does."""
+        values = {name: as_reading(value) for name, value in (self.model_extra or {}).items()}
         return Parameters.of({name: value for name, value in values.items() if not math.isnan(value)})
 
     def with_numbers(self, parameters: Parameters) -> dict[str, object]:
-        """All members for a write of these parameters. Unchanged ones keep their form, and whole numbers stay whole."""
+        """All members for a write of these parameters. Unchanged ones keep their form, and others their type."""
         members = dict(self.model_extra or {})
         for name, value in parameters.items():
-            if as_number(members.get(name)) != value:
-                members[name] = int(value) if isinstance(members.get(name), int) and value.is_integer() else value
+            if as_reading(members.get(name)) != value:
+                members[name] = _in_form_of(members.get(name), value)
         return members
 
     @model_validator(mode="after")
@@ -702,6 +729,8 @@ class Route[Answer: Message]:
 
 CURVATURE = Route("GET", "/field/curvature_metrics", Step.WATCH, None, "Read the KPIs", Curvature)
 STATUS = Route("GET", "/system/status", Step.WATCH, None, "Read further KPIs", SystemStatus)
+PROGRAM_KPIS = Route(CURVATURE.method, CURVATURE.path, Step.WATCH, None, CURVATURE.summary, ProgramKpis)
+PROGRAM_STATUS = Route(STATUS.method, STATUS.path, Step.WATCH, None, STATUS.summary, ProgramStatus)
 COMMIT = Route("POST", "/ledger/commit", Step.WATCH, Capability.COMMIT, "Send a transaction", Receipt, Transaction)
 PARAMETERS = Route("GET", "/parameters", Step.HEAL, Capability.PARAMETERS, "Read the parameters", CurrentParameters)
 APPLY = Route("PUT", "/parameters", Step.HEAL, Capability.PARAMETERS, "Set the parameters", Message, ParameterWrite)

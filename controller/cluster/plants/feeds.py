@@ -1,7 +1,9 @@
-"""Turns the answers of a QECS server into observations, with its nodes or with its KPIs alone."""
+"""Turns the answers of a server into observations: of a cluster with or without nodes, or of an owner's program."""
 
 import math
-from collections.abc import Callable, Collection, Sequence
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Collection, Mapping, Sequence
+from dataclasses import replace
 from typing import Any
 
 import numpy as np
@@ -9,11 +11,14 @@ from numpy.typing import NDArray
 
 from controller.cluster.plants import contract, wire
 from controller.cluster.plants.client import Client
+from controller.runtime.suggestions import suggestion
 from metrics.errors import PlantUnavailableError
 from metrics.kpi import CATALOGUE
 from metrics.observation import SIGNAL_NAMES, NodeSignals, Observation, ReportedGravity, Topology
+from metrics.readings import as_reading, why_unreadable
 
 BAD_STATES = ("CRITICAL", "SAFE_MODE", "FAILED")  # the words by which QECS v1.5 raises an alarm
+SUGGESTED_FROM = 50  # members of an answer that may be a misspelt KPI; comparing thousands would delay each tick
 
 
 class Count:
@@ -45,12 +50,14 @@ class NodeFeed:
     Args:
         client: sends requests to the server.
         monotonic_s: the controller's monotonic clock, s.
+        own_kpis: the names that the configuration declares.
 
     Attributes:
         topology: nodes and clusters as of the latest answer.
     """
 
-    def __init__(self, client: Client, monotonic_s: Callable[[], float]) -> None:
+    def __init__(self, client: Client, monotonic_s: Callable[[], float], own_kpis: Collection[str] = ()) -> None:
+        self._own_kpis = own_kpis
         self._client = client
         self._monotonic_s = monotonic_s
         self.topology: Topology | None = None
@@ -114,39 +121,37 @@ class NodeFeed:
         gravity = (
             None if gravity_limit is None else ReportedGravity(self._column(tick, "gravity", count), gravity_limit)
         )
+        own_kpis, unreadable = _declared_kpis(self._own_kpis, tick.kpis)
         return Observation(
             tick=tick.tick + self._skipped,
             plant_time_s=tick.plant_time_s,
             received_s=received_s,
-            kpis=tick.kpis.by_name(),
+            kpis=tick.kpis.by_name() | own_kpis,
             topology=topology,
             signals=NodeSignals(**columns),
             parameters=None if tick.parameters is None else tick.parameters.numbers(),
             safe_mode=tick.safe_mode,
             reported_gravity=gravity,
             bad_state=_bad_state(tick.kpis),
+            unreadable=unreadable,
         )
 
 
-class FigureFeed:
-    """Reads a QECS v1.5 server, which publishes only cluster metrics and no nodes; one object per connection.
+class TimestampFeed(ABC):
+    """Reads a server without nodes; one object per connection.
 
-    Two routes are read: `GET /field/curvature_metrics`, and for missing values `GET /system/status`. The names in v1.5
-    are those of the KPI catalogue or their aliases. Every new timestamp is a new tick.
+    Two routes are read: `GET /field/curvature_metrics`, and for missing values `GET /system/status`. Every new
+    timestamp is a new tick.
 
     Args:
         client: sends requests to the server.
         monotonic_s: the controller's monotonic clock, s.
         own_kpis: the names that the configuration declares.
-
-    Attributes:
-        is_qecs: whether the server has published any other KPI when it was connected.
     """
 
     topology = None
 
     def __init__(self, client: Client, monotonic_s: Callable[[], float], own_kpis: Collection[str] = ()) -> None:
-        self.is_qecs = True
         self._own_kpis = own_kpis
         self._client = client
         self._monotonic_s = monotonic_s
@@ -159,39 +164,62 @@ class FigureFeed:
         """The latest timestamp that was observed."""
         return self._clock.last
 
+    @abstractmethod
+    def connect(self, ends_s: float) -> float:
+        """Check that the server has both routes; returns its timestamp."""
+
+    @abstractmethod
+    def observe(self, ends_s: float) -> Sequence[Observation]:
+        """The new observation since the last call, if any."""
+
+    def _require[Answer: contract.Message](self, route: contract.Route[Answer], ends_s: float) -> Answer:
+        answer = self._client.find(route, ends_s)
+        if answer is None:
+            expected = "a server with the declared KPIs" if self._own_kpis else "a QECS server"
+            raise PlantUnavailableError(
+                f"{self._client.url}: expected {expected}, but it has no route {route}; add it, or correct the URL"
+            )
+        return answer
+
+    def _is_new(self, clock_s: float) -> bool:
+        return self._clock.is_set_back(clock_s) or clock_s > self._clock.last
+
+    def _next_observation(
+        self, clock_s: float, kpis: Mapping[str, float], *answers: contract.Message | None
+    ) -> Observation:
+        """The tick with this timestamp. It has the declared KPIs of the `answers` besides `kpis`."""
+        if self._tick >= 0:
+            self._plant_time_s += max(0.0, clock_s - self._clock.last)
+        self._tick += 1
+        self._clock = Count(clock_s)
+        own_kpis, unreadable = _declared_kpis(self._own_kpis, *answers)
+        return Observation(
+            tick=self._tick,
+            plant_time_s=self._plant_time_s,
+            received_s=self._monotonic_s(),
+            kpis={**kpis, **own_kpis},
+            unreadable=unreadable,
+        )
+
+
+class FigureFeed(TimestampFeed):
+    """Reads a QECS v1.5 server. The names of its KPIs are those of the catalogue, or their aliases."""
+
     def connect(self, ends_s: float) -> float:
         """Check that the server has both routes, and answers as v1.5 does; returns its timestamp."""
-        curvature = self._client.find(contract.CURVATURE, ends_s)
-        status = self._client.find(contract.STATUS, ends_s)
-        if curvature is None or status is None:
-            missing = contract.CURVATURE if curvature is None else contract.STATUS
-            raise PlantUnavailableError(
-                f"{self._client.url}: expected a QECS server, but it has no route {missing}; add it, or correct the URL"
-            )
-        self.is_qecs = any(name not in self._own_kpis for name in self._kpis(curvature, status))
+        curvature = self._require(contract.CURVATURE, ends_s)
+        self._kpis(curvature, self._require(contract.STATUS, ends_s))
         return curvature.timestamp
 
     def observe(self, ends_s: float) -> Sequence[Observation]:
         """The new observation since the last call, if any."""
         curvature = self._client.ask(contract.CURVATURE, ends_s)
-        clock_s = curvature.timestamp
-        if not (self._clock.is_set_back(clock_s) or clock_s > self._clock.last):
+        if not self._is_new(curvature.timestamp):
             return ()
         status = self._client.ask(contract.STATUS, ends_s)
-        kpis = self._kpis(curvature, status)
-        if self._tick >= 0:
-            self._plant_time_s += max(0.0, clock_s - self._clock.last)
-        self._tick, self._clock = self._tick + 1, Count(clock_s)
-        return (
-            Observation(
-                tick=self._tick,
-                plant_time_s=self._plant_time_s,
-                received_s=self._monotonic_s(),
-                kpis=kpis,
-                safe_mode=curvature.safe_mode,
-                bad_state=_bad_state(curvature, status, status.system_metrics),
-            ),
-        )
+        answers = (curvature, status, status.system_metrics)
+        observation = self._next_observation(curvature.timestamp, self._kpis(curvature, status), *answers)
+        return (replace(observation, safe_mode=curvature.safe_mode, bad_state=_bad_state(*answers)),)
 
     def _kpis(self, curvature: contract.Curvature, status: contract.SystemStatus) -> dict[str, float]:
         """The KPIs, each from the first object that has a value for it; at least one is required."""
@@ -203,15 +231,64 @@ class FigureFeed:
                     if is_figure and math.isnan(kpis.get(name, math.nan)):
                         kpis[name] = value
         if not kpis:
-            expected = ", ".join(self._own_kpis) or "cs, gas and rsi"
             names = wire.excerpt(", ".join(sorted(curvature.model_fields_set)))
-            raise self._client.invalid(contract.CURVATURE, f"KPIs such as {expected} are missing, got {names}")
+            raise self._client.invalid(contract.CURVATURE, f"KPIs such as cs, gas and rsi are missing, got {names}")
         return kpis
+
+
+class ProgramFeed(TimestampFeed):
+    """Reads an owner's program. An answer without any of its KPIs is a tick too, in which they are all unknown.
+
+    Attributes:
+        has_qecs_kpis: whether the server has published a KPI of QECS that is not declared, when it was connected.
+    """
+
+    has_qecs_kpis = False
+
+    def connect(self, ends_s: float) -> float:
+        """Check that the server has both routes; returns its timestamp."""
+        kpis = self._require(contract.PROGRAM_KPIS, ends_s)
+        status = self._require(contract.PROGRAM_STATUS, ends_s)
+        names = {name for members in _members(kpis, status, status.system_metrics) for name in members}
+        self.has_qecs_kpis = not names.difference(self._own_kpis).isdisjoint(contract.KPI_NAMES)
+        return kpis.timestamp
+
+    def observe(self, ends_s: float) -> Sequence[Observation]:
+        """The new observation since the last call, if any."""
+        kpis = self._client.ask(contract.PROGRAM_KPIS, ends_s)
+        if not self._is_new(kpis.timestamp):
+            return ()
+        status = self._client.ask(contract.PROGRAM_STATUS, ends_s)
+        return (self._next_observation(kpis.timestamp, {}, kpis, status, status.system_metrics),)
+
+
+def _declared_kpis(
+    names: Collection[str], *answers: contract.Message | None
+) -> tuple[dict[str, float], dict[str, str]]:
+    """The published ones of these KPIs, each from the first answer that has a number; and why some have no value."""
+    kpis: dict[str, float] = {}
+    unreadable: dict[str, str] = {}
+    objects = _members(*answers)
+    for name in names:
+        values = [members[name] for members in objects if name in members]
+        if not values:
+            others = [key for members in objects for key in members if key not in names]
+            unreadable[name] = wire.excerpt(f"is missing{suggestion(name, others[:SUGGESTED_FROM])}")
+            continue
+        kpis[name] = next((number for number in map(as_reading, values) if not math.isnan(number)), math.nan)
+        if math.isnan(kpis[name]):
+            unreadable[name] = wire.excerpt(why_unreadable(values[0]))
+    return kpis, unreadable
+
+
+def _members(*answers: contract.Message | None) -> list[Mapping[str, object]]:
+    """The members of each answer that its model has no field for."""
+    return [answer.model_extra or {} for answer in answers if answer is not None]
 
 
 def _bad_state(*answers: contract.Figures | None) -> str:
     """The first of `BAD_STATES` that these answers report; "" without one. Any other value is no mistake."""
-    for fields in (answer.model_extra or {} for answer in answers if answer is not None):
+    for fields in _members(*answers):
         if fields.get("safe_mode") is True:
             return "SAFE_MODE"
         for name in ("stability_state", "status"):

@@ -1,8 +1,9 @@
-"""Adapts a QECS server in another process or on another machine to the `Plant` protocol.
+"""Adapts a server in another process or on another machine to the `Plant` protocol.
 
 A server that lists its capabilities at `GET /capabilities` must provide them. One without that route counts as QECS
 v1.5: the published metrics and the commit route, and its parameters and its list of transactions if it serves them.
-Capabilities are read once, when connecting.
+Capabilities are read once, when connecting. A server is an owner's program if it lists neither nodes nor a ledger,
+and publishes no KPI of QECS but those that the owner has declared.
 
 Every call ends by its total deadline. Writes have an idempotency key and the epoch, so they may be repeated on a new
 connection; a commit may not, and is sent once.
@@ -19,7 +20,7 @@ from typing import cast
 from controller.cluster.ledger.amounts import tokens
 from controller.cluster.plants import contract, wire
 from controller.cluster.plants.client import Client, PermissionRefusedError, PrunedError
-from controller.cluster.plants.feeds import FigureFeed, NodeFeed
+from controller.cluster.plants.feeds import FigureFeed, NodeFeed, ProgramFeed, TimestampFeed
 from controller.cluster.plants.listed_ledger import ListedLedger
 from controller.cluster.plants.parameter_reader import ParameterReader
 from controller.cluster.plants.wallet_reader import WalletReader
@@ -28,20 +29,21 @@ from controller.runtime.http_client import ANSWER_MAX_BYTES
 from controller.runtime.leadership.plant_lease import Claim, LeaseKeeper, PlantHeldError
 from controller.runtime.ledger_values import EntryPage, Wallets
 from controller.runtime.plant import SILENT_TICKS, CommitAnswer, LedgerState, Plant, PlantInfo, Tokens
+from controller.runtime.system_names import PROGRAM
 from metrics.errors import NotPermittedError, PlantError, PlantRefusedError, PlantUnavailableError, UnsupportedError
 from metrics.observation import Capability, NodeId, Observation
 from metrics.parameters import Parameters
 
 _ANSWER_BYTES_A_NODE = 256  # ten signals of up to twenty digits, and the name
 STALLED_S = 10.0  # without a new tick, after which a server that still answers is not connected again
-OWN_SYSTEM = "a system with its own KPIs"
 LEASE_ROUTES_RETRY_S = 600.0  # between two requests for a lease at a server that has no such routes
+_ONLY_OF_CLUSTERS = frozenset({Capability.NODES, Capability.LEDGER, contract.TRANSACTIONS})
 
 _log = logging.getLogger(f"iace.{__name__}")
 
 
 class HttpPlant(Plant):
-    """A QECS server; implements `Plant`. Calls from several threads run one after the other.
+    """A QECS server or a program; implements `Plant`. Calls from several threads run one after the other.
 
     Args:
         url: the server's URL, e.g. "http://127.0.0.1:8080".
@@ -78,7 +80,7 @@ class HttpPlant(Plant):
         self._has_wallets = False
         self._list: ListedLedger | None = None  # for a ledger without a chain
         self._parameter_reader = ParameterReader(self._client, monotonic_s)
-        self._feed: NodeFeed | FigureFeed = FigureFeed(self._client, monotonic_s)
+        self._feed: NodeFeed | TimestampFeed = FigureFeed(self._client, monotonic_s)
         self._position: float | None = None  # the server's latest tick or timestamp that was observed
         self._advanced_at_s = 0.0  # when that position was first observed
 
@@ -94,25 +96,24 @@ class HttpPlant(Plant):
         problem = self._parameter_reader.problem
         return replace(self._info, no_healing=problem) if problem else self._info
 
+    @property
+    def shown_parameters(self) -> Mapping[str, object]:
+        """The members of the latest answer with parameters, as they were sent."""
+        return self._parameter_reader.latest.model_extra or {}
+
     def connect(self, deadline_s: float) -> PlantInfo:
         """Connect to the server and read its capabilities; also needed after its restart.
 
         Raises:
-            PlantUnavailableError: it does not answer, not as a QECS server does, or it has stopped ticking.
+            PlantUnavailableError: it does not answer, not by the contract, or it has stopped ticking.
             NotPermittedError: it requires a token, or another one.
         """
         end_time = time.monotonic() + deadline_s
         try:
             listed = self._client.find(contract.CAPABILITIES, end_time)
             self._parameter_reader = ParameterReader(self._client, self._monotonic_s)
-            info = self._connect_feed(listed or self._discover_capabilities(end_time), end_time)
-            # The audit of a list goes on even if a proxy has answered 404 for its routes during this connection.
-            is_list = listed is None or not info.has_chain
-            self._list = ListedLedger(self._client, may_be_v15=listed is None) if is_list else None
+            info = self._connect_program(listed, end_time) or self._connect_cluster(listed, end_time)
             unannounced = info.capabilities - {Capability.COMMIT} if listed is None else frozenset()
-            if isinstance(self._feed, FigureFeed) and not self._feed.is_qecs and listed is None:
-                # Only a QECS server must take commits.
-                info = replace(info, system=OWN_SYSTEM, capabilities=unannounced)
             self._info = replace(info, unannounced=unannounced)
         except PermissionRefusedError as error:
             raise NotPermittedError(f"{error}; configure a token that {self._client.url} accepts") from error
@@ -218,8 +219,42 @@ class HttpPlant(Plant):
         """Close the connection; the server is not changed."""
         self._client.transport.close()
 
+    def _connect_program(self, listed: contract.Capabilities | None, end_time: float) -> PlantInfo | None:
+        """Connect to an owner's program; None if the server is a QECS cluster."""
+        # A cluster that has just restarted may publish no KPI yet, and its audit must not end because of that.
+        was_cluster = self._info is not None and self._info.system != PROGRAM
+        if not self._own_kpis or was_cluster or (listed and not _ONLY_OF_CLUSTERS.isdisjoint(listed.capabilities)):
+            return None
+        feed = ProgramFeed(self._client, self._monotonic_s, self._own_kpis)
+        position = feed.connect(end_time)
+        if feed.has_qecs_kpis:
+            return None
+        has_parameters = Capability.PARAMETERS in listed.capabilities if listed else self._serves_parameters(end_time)
+        interval_s = listed.interval_s if listed else 0.0
+        self._use_feed(feed, position, interval_s)
+        self._has_trials = listed is not None and contract.TRIALS in listed.capabilities
+        capabilities = frozenset({Capability.PARAMETERS} if has_parameters else ())
+        return PlantInfo(self._client.name, PROGRAM, capabilities, seed=None, real_time=True, interval_s=interval_s)
+
+    def _connect_cluster(self, listed: contract.Capabilities | None, end_time: float) -> PlantInfo:
+        """Connect to a QECS cluster; `listed` is None if it lists no capabilities."""
+        info = self._connect_feed(listed or self._discover_capabilities(end_time), end_time)
+        # The audit of a list goes on even if a proxy has answered 404 for its routes during this connection.
+        is_list = listed is None or not info.has_chain
+        self._list = ListedLedger(self._client, may_be_v15=listed is None) if is_list else None
+        return info
+
     def _discover_capabilities(self, end_time: float) -> contract.Capabilities:
-        """The capabilities of a server that lists none."""
+        """The capabilities of a cluster that lists none."""
+        offered: list[str] = [Capability.COMMIT]
+        if self._serves_parameters(end_time):
+            offered.append(Capability.PARAMETERS)
+        if self._serves_list(end_time):
+            offered.append(contract.TRANSACTIONS)
+        return contract.Capabilities(capabilities=offered, version="1.5 (figures only)")
+
+    def _serves_parameters(self, end_time: float) -> bool:
+        """Whether a server that lists no capabilities may have parameters."""
         try:
             has_parameters = self._client.find(contract.PARAMETERS, self._optional_end_time(end_time)) is not None
         except PlantError as error:
@@ -229,11 +264,8 @@ class HttpPlant(Plant):
             may_recover = isinstance(error, PlantUnavailableError) and not isinstance(error, wire.InvalidAnswerError)
             has_parameters = may_recover or self._offers(Capability.PARAMETERS)
             self._parameter_reader.note_failure(error)
-            _log.warning("IACE cannot heal without the cluster's parameters: %s", error)
-        offered: list[str] = [Capability.COMMIT, Capability.PARAMETERS] if has_parameters else [Capability.COMMIT]
-        if self._serves_list(end_time):
-            offered.append(contract.TRANSACTIONS)
-        return contract.Capabilities(capabilities=offered, version="1.5 (figures only)")
+            _log.warning("IACE cannot heal without the system's parameters: %s", error)
+        return has_parameters
 
     def _serves_list(self, end_time: float) -> bool:
         """Whether a server that lists no capabilities may have a list. The audit retries a route that fails."""
@@ -251,17 +283,12 @@ class HttpPlant(Plant):
             capabilities.add(Capability.LEDGER)
         if Capability.NODES in capabilities:
             self._client.transport.answer_max_bytes = max(ANSWER_MAX_BYTES, listed.nodes * _ANSWER_BYTES_A_NODE)
-            feed: NodeFeed | FigureFeed = NodeFeed(self._client, self._monotonic_s)
+            feed: NodeFeed | FigureFeed = NodeFeed(self._client, self._monotonic_s, self._own_kpis)
         else:
             capabilities.discard(Capability.ISOLATE)
             feed = FigureFeed(self._client, self._monotonic_s, self._own_kpis)
         interval_s = listed.interval_s
-        is_same_tick = feed.connect(end_time) == self._position
-        # A new connection starts with the latest tick, which would make an old one look current.
-        stalled_after_s = max(STALLED_S, SILENT_TICKS * interval_s)
-        if is_same_tick and self._monotonic_s() - self._advanced_at_s > stalled_after_s:
-            raise PlantUnavailableError(f"{self._client.url} answers, but has stopped ticking: read its log")
-        self._feed = feed
+        self._use_feed(feed, feed.connect(end_time), interval_s)
         self._has_trials = contract.TRIALS in offered
         self._has_wallets = is_list or (contract.ALL_BALANCES in offered and Capability.LEDGER in capabilities)
         return PlantInfo(
@@ -273,6 +300,14 @@ class HttpPlant(Plant):
             interval_s=interval_s,
             has_chain=not is_list,
         )
+
+    def _use_feed(self, feed: NodeFeed | TimestampFeed, position: float, interval_s: float) -> None:
+        """Observe with a feed that has just connected at this tick or timestamp."""
+        # A new connection starts with the latest tick, which would make an old one look current.
+        stalled_after_s = max(STALLED_S, SILENT_TICKS * interval_s)
+        if position == self._position and self._monotonic_s() - self._advanced_at_s > stalled_after_s:
+            raise PlantUnavailableError(f"{self._client.url} answers, but has stopped ticking: read its log")
+        self._feed = feed
 
     def _set_isolated(self, node: NodeId, body: Mapping[str, object], *, isolated: bool) -> None:
         """Isolate or restore a node, and check that the answer shows its new state."""

@@ -6,7 +6,7 @@ and says so.
 
 import argparse
 from collections.abc import Callable, Container, Mapping
-from contextlib import suppress
+from contextlib import closing, suppress
 
 from controller.balancers.kind import MissingLogError
 from controller.commands.client import client_of, show
@@ -15,17 +15,21 @@ from controller.commands.doctor.own_checks import fetch, shared_journal
 from controller.commands.plant_options import balancer_overrides
 from controller.commands.progress import progress_bar
 from controller.config import loader as configuration
+from controller.config.identification import identified, presumed
+from controller.config.settings import Config
 from controller.fleet.doctor import fleet_checks
 from controller.fleet.doctor.log_check import check_log
 from controller.fleet.doctor.readings import Doctor
 from controller.fleet.doctor.reboot_check import check_reboot
 from controller.fleet.doctor.repair_check import check_repair
+from controller.loop.plants.factory import make_plant
 from controller.loop.system_kind import system_of
+from controller.runtime.clock import VirtualClock
 from controller.runtime.doctor_findings import CheckFailedError, NotApplicableError
 from controller.sources.live_log.settings import NAME_PREFIX
 from controller.views.answers.status import StateFields
 from controller.views.api.client import ApiClient
-from metrics.errors import IaceError
+from metrics.errors import IaceError, NotPermittedError, PlantError
 
 _NEEDS_FLEET = "to check your servers, add --haproxy SOCKET, --nginx FILE, --envoy URL or --config FILE"
 _NEEDS_LOG = "needs a log that names the servers: see fleet.log"
@@ -93,6 +97,16 @@ def run_check(doctor: Doctor, name: str, failed: Container[str] = ()) -> dict[st
     return result | {"standing": "ok", "text": text, "mend": ". ".join(advice)}
 
 
+def _check_plant(config: Config) -> str:
+    """Make the check of the kind of system that answers; without an answer, the likely kind says what to do."""
+    config = presumed(config)
+    if config.may_be_program:
+        timeout_s = config.plant.connect_s
+        with suppress(PlantError, NotPermittedError), closing(make_plant(config, VirtualClock())) as plant:
+            config = identified(config, plant.connect(timeout_s).system)
+    return system_of(config).check_plant()
+
+
 def governed_plant(client: ApiClient) -> dict[str, dict[str, object]]:
     """The settings for the plant that a running daemon was given by flags; empty if there is none."""
     try:
@@ -120,7 +134,7 @@ CHECKS: Mapping[str, tuple[Callable[[Doctor], str], *tuple[str, ...]]] = {
     "permissions": (own_checks.check_permissions,),
     "stores": (own_checks.check_stores,),
     "journal": (lambda doctor: shared_journal(doctor.config),),
-    "plant": (lambda doctor: system_of(doctor.config).check_plant(),),
+    "plant": (lambda doctor: _check_plant(doctor.config),),
     "api": (own_checks.check_api,),
     "tokens": (own_checks.check_tokens,),
     "notify": (own_checks.check_notify,),

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 from rich.console import Group, RenderableType
 from rich.padding import Padding
 
+from controller.commands.screens.healing import parameter_lines
 from controller.commands.screens.problems import advice_table, limits_text, problem_lines
 from controller.commands.screens.servers import server_lines
 from controller.commands.screens.services import cluster_text, one_service
@@ -40,11 +41,13 @@ _UNJUDGED: Mapping[object, str] = {  # why a server has no evidence, and what to
 
 
 def explanation(data: ShownExplanation) -> RenderableType:
-    """Explain a node, a cluster, a KPI, an alert, a proposal, a term or an event."""
+    """Explain a node, a cluster, a KPI, a parameter, an alert, a proposal, a term or an event."""
     parts: list[RenderableType] = [styled(data["outdated"], "yellow")] if data.get("outdated") else []
     if term := data.get("term"):
         return Group(*parts, *_term(term, data))
     parts += problem_lines(data)
+    if parameter := data.get("parameter"):  # a KPI may have the same name
+        return Group(*parts, *parameter_lines(parameter))
     node = data.get("node")
     cluster = data.get("cluster")
     proposal = data.get("proposal")

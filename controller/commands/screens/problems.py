@@ -11,6 +11,7 @@ from rich.padding import Padding
 from controller.commands import tables
 from controller.commands.screens.servers import out_lines
 from controller.commands.tables import line, styled, when
+from controller.runtime.system_names import PROGRAM
 from controller.views.alerting.alerts import Severity, advice, advised, by_name, lines
 from controller.views.report.event_text import Vocabulary, vocabulary
 from controller.views.report.fitted_text import text_grid
@@ -34,7 +35,7 @@ def problem_lines(data: ExplanationFields) -> Iterator[RenderableType]:
     alert = data.get("alert")
     problems = data.get("problems") or ()
     if kpi:
-        yield styled(f"{kpi.get('name')}: {limits_text(kpi)}", "bold")
+        yield styled(f"{kpi.get('name')}: {limits_text(kpi, data.get('system', ''))}", "bold")
         yield line(str(kpi.get("help")))
     if alert:
         holds = "This is the case now." if alert.get("holds") else "This is not the case now, as far as IACE can see."
@@ -77,10 +78,10 @@ def advice_table(problem: Advised, terms: Vocabulary) -> RenderableType:
     return Padding.indent(table, 2)
 
 
-def limits_text(kpi: KpiFields) -> str:
+def limits_text(kpi: KpiFields, system: str = "") -> str:
     """A KPI's value with its limits."""
     limits = kpi.get("limits")
-    as_text = percent if kpi.get("name") in (ERROR_RATIO, SLOW_RATIO) else quantity
+    as_text = percent if kpi.get("name") in (ERROR_RATIO, SLOW_RATIO) and system != PROGRAM else quantity
     latest = kpi.get("value")
     value = "unknown" if latest is None else as_text(latest)
     if not limits:

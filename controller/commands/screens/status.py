@@ -18,6 +18,7 @@ from controller.commands.screens.servers import LISTED_MAX, bad_lines, obstacle_
 from controller.commands.screens.services import cluster_text, notes, overview
 from controller.commands.tables import line, section, styled, when
 from controller.runtime.suggestions import joined
+from controller.runtime.system_names import PROGRAM
 from controller.views.alerting.alerts import dated, refusal
 from controller.views.report.event_text import (
     assignments,
@@ -121,9 +122,10 @@ def _problem_lines(problems: Sequence[ProblemFields]) -> Iterator[RenderableType
 
 def _parameters(state: StateFields) -> Iterator[str]:
     """The parameters that are healed, the owner's own, or not left to IACE, as lines that the owner can commit."""
+    built_in = () if state.get("system") == PROGRAM else PARAMETER_BOUNDS
     for tunable in state.get("tunables") or ():
         name, value, usual = tunable["name"], tunable["value"], tunable["usual"]
-        if value is None or (usual is None and name in PARAMETER_BOUNDS and tunable["mode"] == "act"):
+        if value is None or (usual is None and name in built_in and tunable["mode"] == "act"):
             continue
         healed = "" if usual is None else f"healed, yours was {usual:.15g}; "
         limits = f"{tunable['min']:.15g} to {tunable['max']:.15g}"
@@ -166,12 +168,17 @@ def _problems(state: StateFields) -> list[ProblemFields]:
 
 
 def _inactive(state: StateFields) -> Iterator[str]:
-    """Why IACE isolates no server at present, and which settings have no effect."""
+    """Why IACE takes no action at present, and which settings have no effect."""
     phase = str(state.get("phase"))
     terms = vocabulary(state.get("system", ""))
     isolated = terms.words["isolated"]
     isolates = terms.words["isolates"]
     noun = "server" if terms.is_fleet else "node"
+    dry_run = f"judges the {noun}s, but {isolates} none"
+    is_program = state.get("system") == PROGRAM
+    if is_program:
+        isolated, isolates, noun = "changed", "changes", "parameter"
+        dry_run = "judges the KPIs, but changes no parameter"
     if held_by := state.get("held_by"):
         yield f"This IACE only observes, because another one governs these {noun}s ({held_by})"
     elif is_outdated(state):
@@ -183,9 +190,10 @@ def _inactive(state: StateFields) -> Iterator[str]:
     if pause := state.get("pause"):
         yield f"{pause.get('by')} has paused IACE until {when(pause, 'until')}: {pause.get('reason')}"
     if state.get("dry_run"):
-        yield f"This is a dry run: IACE judges the {noun}s, but {isolates} none"
+        yield f"This is a dry run: IACE {dry_run}"
     if obstacle := state.get("not_healed"):
-        yield f"IACE does not heal this cluster, because {obstacle}. Mend that route, or set healing.enabled = false"
+        system = "program" if is_program else "cluster"
+        yield f"IACE does not heal this {system}, because {obstacle}. Mend that route, or set healing.enabled = false"
     yield from state.get("settings_problems") or ()
     if phase in BEFORE_GOVERNING and not is_outdated(state):
         yield f"IACE has just started and checks its measurements first: it {isolates} no {noun} yet"
@@ -202,7 +210,8 @@ def outdated(state: StateFields) -> str:
     cause = state.get("outdated") or state.get("unreachable") or f"{source} does not answer"
     measured_s = _measured_at(state)
     since = "" if measured_s is None else f"; what follows is from {tables.past(measured_s)}"
-    effect = "This status is late" if state.get("is_late") else "IACE judges no server and changes nothing"
+    blind = "IACE judges no KPI" if state.get("system") == PROGRAM else "IACE judges no server and changes nothing"
+    effect = "This status is late" if state.get("is_late") else blind
     return f"{effect}: {cause}{since}"
 
 
@@ -236,7 +245,7 @@ def _only_service(service: ServiceFields, state: StateFields, explained: set[str
 
 
 def _cluster(state: StateFields) -> Iterator[RenderableType]:
-    """A QECS cluster: its nodes out of service, its worst cluster, and what IACE is doing."""
+    """A QECS cluster or a program: what IACE is doing, and any nodes out of service and the worst cluster."""
     yield from out_lines(state.get("out_nodes") or (), int(state.get("out") or 0), vocabulary())
     missing = state.get("unseen")
     if worst := state.get("worst_cluster"):
@@ -330,7 +339,9 @@ def _governed(state: StateFields) -> str:
     measured = "not measured yet" if measured_s is None else f"last measured at {tables.past(measured_s)}"
     phase = "" if state.get("system") == "fleet" else f"; {state.get('phase')}: {state.get('meaning')}"
     size = counted(int(state.get("nodes") or 0), vocabulary(str(state.get("system", ""))).node)
-    if state.get("system") != "fleet" and measured_s is not None and not state.get("nodes"):
+    if state.get("system") == PROGRAM:
+        size = "your program"
+    elif state.get("system") != "fleet" and measured_s is not None and not state.get("nodes"):
         size = "a cluster that shows no nodes"
         phase = f"; {state.get('phase')}"
     series = ".".join(str(state.get("version")).split(".")[:2])  # the whole version would fill a third of the line

@@ -61,8 +61,11 @@ def watch(client: ApiClient, *, ticks: int | None, as_json: bool) -> int:
 
 def tick_line(tick: Current) -> str:
     """One tick on one line."""
-    own = (name for name in tick if name not in _NOT_OWN)
-    kpis = [f"{name} {number(value)}" for name in (*own, *_KPIS) if (value := tick.get(name)) is not None]
+    is_program = "gravity_well_count" not in tick  # only a program's answer lacks it, and its KPIs may have any name
+    own = (name for name in tick if name not in (Current.__annotations__ if is_program else _NOT_OWN))
+    kpis = [
+        f"{name} {number(value)}" for name in dict.fromkeys((*own, *_KPIS)) if (value := tick.get(name)) is not None
+    ]
     at = date_time(unix_time(str(tick.get("timestamp"))))
     if tick.get("outdated"):
         return plain(f"no measurements since {at}: {tick['outdated']}").plain
@@ -145,7 +148,7 @@ class _LiveView:
 
 
 def _is_fleet(tick: Current) -> bool:
-    return "unseen_nodes" in tick and "coherence" not in tick
+    return "unseen_nodes" in tick and "gravity_well_count" in tick and "coherence" not in tick
 
 
 def _in_steady_order(servers: Sequence[NodeFields], troubled: Collection[str] = ()) -> list[NodeFields]:

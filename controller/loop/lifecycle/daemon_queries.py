@@ -56,6 +56,7 @@ from controller.views.status import (
 )
 from controller.views.status.daemon_status import DaemonStatus
 from controller.views.status.dashboard_rows import Rows, current_rows
+from controller.views.status.parameters import explained_parameter
 from controller.views.status.proposal_outcome import outcome
 from controller.views.status.recent_requests import recent_requests_fields
 from controller.views.status.records import time_of_day
@@ -65,6 +66,7 @@ from controller.views.status.terms import explained_term
 from metrics.errors import IaceError
 from metrics.export.snapshot import ExportSnapshot
 from metrics.kpi import Kpi
+from metrics.parameters import PARAMETER_BOUNDS
 from metrics.recent_requests import RecentRequests
 from metrics.shell_text import iace_command
 from metrics.store import damaged_files
@@ -328,10 +330,11 @@ class DaemonQueries(ABC):
         }
 
     def problem_report(self, last_s: float) -> ProblemReportFields:
-        """The problems that were reported in the last `last_s` seconds."""
+        """The problems that were reported, and the trials, in the last `last_s` seconds."""
         with closing(self.history()) as store:
             period = self._period(self._status, last_s, store)
-        return {"since": period.since, "problems": [problem.to_json() for problem in period.problems]}
+        problems = [problem.to_json() for problem in period.problems]
+        return {"since": period.since, "problems": problems, "trials": period.trials}
 
     def _period(self, status: DaemonStatus, last_s: float, store: SqliteStore) -> ReportedPeriod:
         period = self._reported_period
@@ -351,7 +354,8 @@ class DaemonQueries(ABC):
         node_names = () if topology is None else (*topology.services, *topology.clusters, *topology.nodes)
         proposals = self._status.durable.proposals
         field_terms = terms.terms() if vocabulary(self.system).gravity else ()
-        return [*node_names, *self.catalogue, *by_name(), *proposals, *field_terms]
+        parameters = (parameter.name for parameter in self._status.healing.parameters if self.terms.tunable)
+        return [*node_names, *self.catalogue, *parameters, *by_name(), *proposals, *field_terms]
 
     def _follow_problems(self) -> None:
         """Let the problems follow the latest status."""
@@ -434,7 +438,7 @@ class DaemonQueries(ABC):
         return self._patterns.at(status.now_s, status.service_of, status.calendar.unix_s)
 
     def explain(self, subject: str) -> ExplanationFields | None:
-        """Explain the status of a node, cluster, KPI, proposal or service, an alert, a term, or an event."""
+        """Explain the status of a node, cluster, KPI, parameter, proposal or service, an alert, a term, or an event."""
         status = self._status
         service = self.service(subject)
         if service is None:
@@ -452,8 +456,7 @@ class DaemonQueries(ABC):
         if service is not None:
             related = [recorded for recorded in list(self._record.events) if _is_about(recorded.event, subject, status)]
             answer |= {"service": service, "events": servers.latest_events(status, related)}
-        if not answer and (term := terms.find(subject)):  # a server may have the name of a term
-            answer = explained_term(status, term, self.catalogue)
+        answer |= self._explain_parameter_or_term(status, subject, is_explained=bool(answer))
         if answer:
             reason = self.outdated()
             fields: ExplanationFields = {**common, "outdated": reason, "not_done": [], "events": [], **answer}
@@ -461,6 +464,19 @@ class DaemonQueries(ABC):
         # No other subject is a number, so that is the number of an event.
         event = self._find_event(int(subject)) if subject.isdecimal() else None
         return None if event is None else {**common, "subject": str(event["seq"]), "event": event}
+
+    def _explain_parameter_or_term(self, status: DaemonStatus, name: str, *, is_explained: bool) -> ExplanationFields:
+        """The part of an explanation that concerns a declared parameter or a term of QECS; empty if it is neither."""
+        term = terms.find(name)
+        if term is not None and status.record.is_of_program and not term.for_fleets:
+            term = None
+        # The terms of a QECS cluster explain its own four parameters.
+        may_be_declared = status.record.is_of_program or (status.terms.tunable and name not in PARAMETER_BOUNDS)
+        if may_be_declared and (parameter := explained_parameter(status, name)):
+            return {"parameter": parameter}
+        if term is None or is_explained:  # a server may have the name of a term
+            return {}
+        return explained_term(status, term, self.catalogue)
 
     def _explain_server(self, status: DaemonStatus, name: str) -> ExplanationFields:
         """The part of an explanation that concerns a server; empty if none has this name."""

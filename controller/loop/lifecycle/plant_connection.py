@@ -12,6 +12,7 @@ from dataclasses import dataclass, field, replace
 from functools import cached_property
 from pathlib import Path
 
+from controller.config.identification import identified
 from controller.config.loader import fingerprint
 from controller.config.policies import assessor, governor_settings
 from controller.config.settings import Config
@@ -34,6 +35,7 @@ from controller.runtime.clock import Clock, SystemClock, VirtualClock
 from controller.runtime.data_dir import settle_run
 from controller.runtime.leadership.plant_lease import PlantLease, describe_process, identify
 from controller.runtime.plant import Plant, PlantInfo
+from controller.runtime.system_names import PROGRAM
 from controller.views.report.progress import RunConsole
 from controller.views.report.run_record import RunRecord
 from controller.views.telemetry.counters import Meter
@@ -57,7 +59,7 @@ CHECK_TURN_S = 0.5  # a longer check is interrupted for a tick and for commands
 class Job:
     """The options of the command line."""
 
-    config: Config  # the configuration at the start
+    config: Config  # the configuration at the start, for the kind of system that is presumed or has answered
     scenario: Scenario | None  # the faults to be injected, or None
     data_dir: Path  # of all runs and the daemon
     report_dir: Path  # directory of the report
@@ -71,7 +73,13 @@ class Job:
 
 def new_record(config: Config, run_id: str, *, dry_run: bool, **fields: object) -> RunRecord:
     """A record of a run or a daemon that has not reached its plant yet."""
-    defaults = {"system": "unknown", "nodes": 0, "clusters": 0, "scenario": "none", "ticks": 0}
+    defaults = {
+        "system": PROGRAM if config.is_program else "unknown",
+        "nodes": 0,
+        "clusters": 0,
+        "scenario": "none",
+        "ticks": 0,
+    }
     return RunRecord(
         run_id=run_id,
         plant=config.plant.kind,
@@ -144,7 +152,7 @@ class PlantConnection:
         self.governor = self.controller.governor
         self.system = system_of(job.config)
         self.common_parts = load_common_parts(directory)
-        surroundings = Surroundings(
+        self._surroundings = Surroundings(
             plant=lambda: self._bounded_plant or self._adapter,
             journal=journal,
             record=record,
@@ -154,7 +162,9 @@ class PlantConnection:
             release_command=job.release_command,
             is_daemon=self._is_daemon,
         )
-        self.follower = self.system.make_follower(surroundings)
+        self.follower = self.system.make_follower(self._surroundings)
+        if job.config.is_program:
+            console.describe(record.catalogue, PROGRAM)
 
     @cached_property
     def _adapter(self) -> Plant:
@@ -196,6 +206,31 @@ class PlantConnection:
             take_over=self.take_over,
         )
 
+    def fitted(self, config: Config) -> Config:
+        """A reloaded configuration, for the present kind of system; `ConfigInvalidError` if it does not suit that."""
+        return identified(config, self.system.name)
+
+    def identify(self, config: Config, info: PlantInfo) -> Config:
+        """Follow the kind of system that has answered, and return `config` for it.
+
+        Raises:
+            ConfigInvalidError: the declared KPIs or parameters are impossible for that kind.
+        """
+        config = identified(config, info.system)
+        if config.is_program == self.job.config.is_program:
+            return config
+        self.job = replace(self.job, config=self.job.config.as_program(is_program=config.is_program))
+        self.system = system_of(config)
+        self.record.system = info.system
+        self.record.catalogue = config.catalogue()
+        self.console.describe(self.record.catalogue, info.system)
+        self.meter.declare(config)
+        self.controller.configure(self.settings(config))
+        self.follower.flush()
+        self.follower.close(all_requests=False)
+        self.follower = self.system.make_follower(self._surroundings)
+        return config
+
     def settings(self, config: Config) -> GovernorSettings:
         """The governor's settings, also those that the plant stores for its services."""
         return governor_settings(
@@ -230,7 +265,8 @@ class PlantConnection:
         Raises:
             PlantError: it does not answer, or not intelligibly.
             PlantHeldError: another controller acts there; nothing was done.
-            ConfigInvalidError: a file that the sinks need cannot be used, or the journal belongs to another plant.
+            ConfigInvalidError: a file that the sinks need cannot be used, the journal belongs to another plant, or as
+                for `identify`.
         """
         is_reconnecting = self.sinks is not None
         state = self.governor.state
@@ -241,6 +277,7 @@ class PlantConnection:
         info = self._connect_plant(config.plant.connect_s, is_reconnecting=is_reconnecting)
         if self.controller.has_started:
             require_same_plant(self.journal, info, self.system, self.job.data_dir)
+        config = self.identify(config, info)
         note_plant(self.journal, info, self.system)
         epoch = epoch or self._take_lease(config)
         self.follower.interrupt()

@@ -12,11 +12,13 @@ from metrics.errors import ConfigInvalidError
 from state.journal.journal import Journal
 
 PLANT_NOTE = "plant"
+SYSTEM_NOTE = "system"  # tells a program from a QECS cluster while its server is down
 
 
 def note_plant(journal: Journal, info: PlantInfo, system: SystemKind) -> None:
     """Store which system a journal belongs to."""
     journal.note(PLANT_NOTE, info.name)
+    journal.note(SYSTEM_NOTE, info.system)
     system.note_identity(journal)
 
 

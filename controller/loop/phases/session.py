@@ -25,6 +25,7 @@ from state.exit_codes import CheckResult, CheckStatus
 
 type Ticking[Result] = Generator[None, ProcessedTick, Result]
 CATCH_UP_TICKS = 1000
+STREAM_TICKS = 5  # show that new measurements arrive
 NOT_PUBLISHED = "the cluster publishes no such KPI"
 
 
@@ -54,7 +55,7 @@ class Session:
         return capability in self.info.capabilities
 
     def expects(self, kpi: str) -> bool:
-        """Whether a KPI is worth a check. A system with KPIs of its own need not publish those of a QECS cluster."""
+        """Whether a KPI is worth a check. A cluster with KPIs of its own need not publish all of the usual ones."""
         own = self.config.own_kpis
         assessment = self.loop.assessment
         return not own or kpi in own or assessment is None or kpi not in assessment.unpublished
@@ -184,6 +185,15 @@ def cadence(observed: Sequence[ProcessedTick], interval_s: float) -> tuple[float
     return elapsed_s / ticks, may_be_interval
 
 
+def tick_length_s(session: Session, observed: Sequence[ProcessedTick]) -> float:
+    """The time between two ticks. If the plant does not announce it, it is measured from these first ticks."""
+    if session.info.interval_s:
+        return session.info.interval_s
+    interval_s = session.config.schedule.interval_s
+    measured_s, _ = cadence(observed[1:], interval_s)  # the first tick may have been old
+    return measured_s or interval_s
+
+
 def settle(session: Session, observed: Sequence[ProcessedTick]) -> Ticking[list[ProcessedTick]]:
     """Wait until the plant ticks at the announced rate, for a limited time; returns the ticks observed."""
     further: list[ProcessedTick] = []
@@ -227,10 +237,22 @@ def _can_judge_kpis(observed: ProcessedTick, limited: Sequence[str]) -> bool:
 
 def connection_checks(session: Session, observed: Sequence[ProcessedTick], kpis: Sequence[str]) -> list[CheckResult]:
     """Check that the plant and its modules answer, its ticks, and that the store has the values of the last one."""
+    return [answers(session), modules(session), stream(session, observed), round_trip(session, observed[-1], kpis)]
+
+
+def answers(session: Session) -> CheckResult:
+    """The plant has answered, with its kind and its capabilities."""
     text = f"{session.info.name} answers as {session.info.system}"
-    evidence = sorted(session.info.capabilities)
-    answers = CheckResult("plant.answers", CheckStatus.PASSED, text, evidence={"capabilities": evidence})
-    return [answers, modules(session), stream(session, observed), round_trip(session, observed[-1], kpis)]
+    evidence = {"capabilities": sorted(session.info.capabilities)}
+    return CheckResult("plant.answers", CheckStatus.PASSED, text, evidence=evidence)
+
+
+def unusable_parameters(session: Session) -> dict[str, str]:
+    """Why healing cannot use a declared parameter at the latest tick, by the name of its check."""
+    if session.loop.parameters is None:
+        return {}
+    problems = session.loop.governor.healing.problems(session.loop.parameters)
+    return {f"parameter.{name}": f"{text}, so IACE does not heal by it" for name, text in problems.items()}
 
 
 def modules(session: Session) -> CheckResult:

@@ -13,7 +13,7 @@ BAD = "errors: 30 % of requests answered with an error, peers 0.4 %"
 NOT_JUDGED = "Faults that none of its signals shows, with the signal that would; else null."
 OUTDATED = "Why there are no current measurements; null while there are."
 WEIGHT_SHARE = "The share of its usual requests that it gets"
-SYSTEM = "The governed system: fleet, or QECS with its version; empty until it was reached."
+SYSTEM = "The governed system: fleet, program, or QECS with its version; empty until it was reached."
 
 
 class NoteFields(TypedDict):

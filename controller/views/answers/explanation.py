@@ -7,7 +7,9 @@ from controller.views.answers.events import ChangeFields, EntryFields
 from controller.views.answers.problems import AdviceFields, AlertFields, NotDoneFields, ProblemFields
 from controller.views.answers.proposals import ProposalFields
 from controller.views.answers.servers import ClusterFields, NodeFields, OutFields
+from controller.views.answers.service_report import ReportedTrialFields
 from controller.views.answers.services import ServiceFields
+from controller.views.answers.status import TunableFields
 from controller.views.answers.telemetry import MetricLimits
 
 
@@ -34,6 +36,14 @@ class ParameterFields(TypedDict):
     value: Annotated[float | None, "Its value; null: not known.", 0.3]
     min: Annotated[float, "The lowest allowed value."]
     max: Annotated[float, "The highest allowed value."]
+
+
+class ExplainedParameterFields(TunableFields):
+    """A parameter that healing may change."""
+
+    is_on_trial: Annotated[bool, "Whether the open trial has changed it; `usual` is then the owner's value.", False]
+    trials: Annotated[list[ReportedTrialFields], "Up to 5 recent trials that have changed it, oldest first."]
+    held_back: Annotated[list[str], "Why IACE does not change it at present.", ["its mode is observe"]]
 
 
 class TermFields(TypedDict):
@@ -91,6 +101,7 @@ class ExplanationFields(TypedDict, total=False):
     blocked_by: Annotated[str | None, "The safety guard that last kept it in service; else null.", None]
     service: Annotated[ServiceFields | None, "A service, as in /api/services.", None]
     kpi: Annotated[KpiFields | None, "A KPI.", None]
+    parameter: Annotated[ExplainedParameterFields | None, "A declared parameter.", None]
     alert: Annotated[AlertFields | None, "An alert.", None]
     problems: Annotated[list[ProblemFields], "Problems of a KPI or alert."]
     clusters: Annotated[list[ClusterFields], "For a KPI with a problem: up to 3 clusters that stand out.", []]

@@ -143,11 +143,32 @@ class ReportedProblemFields(TypedDict):
     until: Annotated[str | None, "When it had gone; null unless it has ended.", LATER]
 
 
+class BeforeAfterFields(TypedDict):
+    """A parameter or a KPI, before a trial and with it."""
+
+    name: Annotated[str, "Its name.", "pool_size"]
+    before: Annotated[float, "Its value before the trial; of a KPI, the mean.", 5.0]
+    after: Annotated[float | None, "Its value at the trial's last step; null if that was not measured.", 10.0]
+
+
+class ReportedTrialFields(TypedDict):
+    """A trial of parameters."""
+
+    trial: Annotated[int, "Its number.", 1]
+    started: Annotated[str | None, "When it began.", AT]
+    reason: Annotated[str, "Why it began.", "wait_ms is outside its limit"]
+    outcome: Annotated[str, "open, kept, rolled_back or rollback_failed.", "kept"]
+    result: Annotated[str | None, "Why it was kept or rolled back; null while it is open.", None]
+    parameters: Annotated[list[BeforeAfterFields], "The parameters that its last step has changed."]
+    kpis: Annotated[list[BeforeAfterFields], "The KPIs with a limit."]
+
+
 class ProblemReportFields(TypedDict):
-    """The problems that IACE has reported in a period."""
+    """The problems that IACE has reported in a period, and its trials."""
 
     since: Annotated[str | None, "Start of the report.", AT]
     problems: Annotated[list[ReportedProblemFields], "Oldest first."]
+    trials: Annotated[list[ReportedTrialFields], "The trials of parameters that began in the period, oldest first."]
 
 
 class ServiceActions(TypedDict):

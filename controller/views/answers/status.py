@@ -147,7 +147,7 @@ class ControllerFields(TypedDict):
     out: Annotated[int, "Nodes out of service.", 1]
     unseen: NotRequired[Annotated[UnseenFields, "Nodes in service without evidence."]]
     unhealthy: Annotated[list[str], "KPIs that are persistently outside a limit.", []]
-    parameters: Annotated[dict[str, float] | None, "The parameters of a cluster; else null.", None]
+    parameters: Annotated[dict[str, float] | None, "The parameters of a cluster or a program; else null.", None]
     tunables: Annotated[list[TunableFields], "The parameters that healing may change; empty for a fleet."]
     waiting: Annotated[list[WaitingFields], "Approved proposals that have not been carried out yet.", []]
     trials: Annotated[TrialCountsFields, "The trials of parameters so far."]
@@ -176,7 +176,9 @@ class StateFields(ControllerFields, SummaryFields, total=False):
     ]
     service_counts: Annotated[ServiceCountsFields | None, "Of a fleet: how many services there are; else null.", None]
     healthy_services: Annotated[list[str], "The names of the healthy services of a fleet, if they are at most 40."]
-    unchecked: Annotated[list[UncheckedFields], "Checks of a QECS cluster that have neither passed nor failed.", []]
+    unchecked: Annotated[
+        list[UncheckedFields], "Checks of a QECS cluster or a program that have neither passed nor failed.", []
+    ]
     not_judged: Annotated[list[NotJudgedFields], "Faults that no signal shows.", []]
     obstacles: Annotated[list[ObstacleFields], "What keeps IACE from acting.", []]
     slower_nodes: Annotated[
@@ -185,6 +187,6 @@ class StateFields(ControllerFields, SummaryFields, total=False):
     causes: Annotated[list[CauseFields], "What the bad servers share, the best explanation first."]
     approvals: Annotated[list[ApprovalFields], "Isolations that wait for approval."]
     settings_problems: Annotated[list[str], "Settings without their full effect, and damage to stored data.", []]
-    not_healed: Annotated[str | None, "Why a QECS cluster's parameters cannot be used for healing; else null.", None]
+    not_healed: Annotated[str | None, "Why the system's parameters cannot be used for healing; else null.", None]
     outdated: Annotated[str | None, OUTDATED, None]
     is_late: NotRequired[Annotated[bool, "Whether it is outdated only because the next tick is late.", False]]

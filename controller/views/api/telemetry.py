@@ -62,7 +62,7 @@ def current(
 ) -> Current:
     """One tick: the fields that dashboards read, then all others; `outdated` says why no later tick follows."""
     kpis = {name: _known(frame.points.get(f"kpi.{name}")) for name in catalogue}
-    ordered = {dashboard_name(name): kpis[name] for name in (*_ANNOUNCED, *kpis) if name in kpis}
+    ordered = {_name_in(catalogue, name): kpis[name] for name in (*_ANNOUNCED, *kpis) if name in kpis}
     parameters = {name: value for name, value in frame.points.items() if name.startswith("parameter.")}
     return {
         "timestamp": timestamp(frame, calendar),
@@ -107,14 +107,16 @@ def health(frame: Frame, catalogue: Mapping[str, Kpi], *, is_damaged: bool = Fal
 def metrics(catalogue: Mapping[str, Kpi], last: Frame | None) -> list[str]:
     """The names that `history` accepts: KPIs and parameters; series of nodes are named `node.<id>.gravity`."""
     points = () if last is None else last.points
-    return [dashboard_name(name) for name in catalogue] + [name for name in points if name.startswith("parameter.")]
+    return [_name_in(catalogue, name) for name in catalogue] + [
+        name for name in points if name.startswith("parameter.")
+    ]
 
 
 def described(catalogue: Mapping[str, Kpi]) -> list[Metric]:
     """Each KPI with unit, meaning, window and limits."""
     return [
         {
-            "name": dashboard_name(name),
+            "name": _name_in(catalogue, name),
             "unit": kpi.unit,
             "help": kpi.help,
             "window_ticks": kpi.window_ticks,
@@ -187,9 +189,14 @@ def dashboard_name(kpi: str) -> str:
     return _NAMES.get(kpi, kpi)
 
 
+def _name_in(catalogue: Mapping[str, Kpi], name: str) -> str:
+    """The name that a KPI of this catalogue has in the answers; an owner's KPI keeps its own."""
+    return dashboard_name(name) if catalogue[name].is_known else name
+
+
 def kpi_name(catalogue: Mapping[str, Kpi], name: str) -> str:
     """IACE's name for a KPI that a dashboard or an older client calls `name`; any other name is returned as it is."""
-    name = _OURS.get(name, name)
+    name = name if name in catalogue else _OURS.get(name, name)
     return next((kpi.name for kpi in catalogue.values() if name in kpi.aliases), name)
 
 

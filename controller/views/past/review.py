@@ -127,7 +127,7 @@ class Review:
     Attributes:
         start, end: the part of the period from the journal's first event on.
         recorded_until: the latest event or measurement.
-        system: "fleet", or the kind of cluster.
+        system: "fleet", "program", or the kind of cluster.
         is_simulated: whether the plant ran in virtual time, so that events are dated by when they were written.
         dry_run: whether IACE only reported in some of that time.
         services: the short names of all that are known.

@@ -6,6 +6,7 @@ from collections.abc import Iterable, Sequence
 
 import numpy as np
 
+from controller.runtime.system_names import PROGRAM
 from controller.views.past.review import Disturbance, Incident, Review, instant_of
 from controller.views.past.service_counts import Course, StoredCounts
 from controller.views.report.page import CHART_PX, LABELS_PX, PLOT_PX, Chart, Span, Timeline, timeline_of
@@ -50,9 +51,10 @@ def kpi_timeline(review: Review, counts: StoredCounts) -> Timeline | None:
     for series, samples in counts.curves(*span, PLOT_PX // 2).items():
         kind, _, name = series.partition(".")
         values = [sample.value for sample in samples]
-        is_judged = kind == "parameter" or name not in EVERY_KPI or EVERY_KPI[name].limit is not None
+        is_known = review.system != PROGRAM  # a program's names mean nothing
+        is_judged = kind == "parameter" or not is_known or name not in EVERY_KPI or EVERY_KPI[name].limit is not None
         if is_judged and values and not math.isclose(min(values), max(values)):
-            label = (KPI_LABELS if kind == "kpi" else PARAMETER_SYMBOLS).get(name, name)
+            label = (KPI_LABELS if kind == "kpi" else PARAMETER_SYMBOLS).get(name, name) if is_known else name
             charts.append(_curve(label, samples, span))
     lanes: defaultdict[str, dict[str, list[Span]]] = defaultdict(lambda: {"out": []})
     for isolation in (isolation for incident in review.incidents[:SERVERS_DRAWN] for isolation in incident.isolations):

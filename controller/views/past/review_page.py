@@ -5,6 +5,7 @@ from typing import NamedTuple
 
 import numpy as np
 
+from controller.runtime.system_names import PROGRAM
 from controller.views.answers.service_report import TotalsFields
 from controller.views.past.events import PastEvent
 from controller.views.past.explanation import finding_rows
@@ -74,6 +75,7 @@ def review_html(review: Review, counts: StoredCounts, source: str) -> str:
         has_more=len(items) > DETAILS_MAX,
         trials=_event_rows(_trial_events(review)),
         kpis=None if review.system == "fleet" else kpi_timeline(review, counts),
+        has_servers=review.system != PROGRAM,
         overview=[_overview(review, service) for service in services[:SERVICES_DRAWN]],
         not_drawn=services[SERVICES_DRAWN:] and named(services[SERVICES_DRAWN:]),
         sections=[_section(review, counts, problem, number) for number, problem in numbered[-DETAILS_MAX:]],
@@ -109,6 +111,8 @@ def headline(review: Review) -> str:
     """What happened, in a few sentences."""
     if review.recorded_until.unix_s < review.start.unix_s:
         return f"IACE has no records of this time. They end at {date_time(review.recorded_until.unix_s)}."
+    if review.system == PROGRAM:
+        return _headline_of_program(review)
     noun = vocabulary(review.system).node
     isolations = [isolation for incident in review.incidents for isolation in incident.isolations]
     by_policy = [isolation for isolation in isolations if isolation.by == POLICY and isolation.steps[0].probe is None]
@@ -139,6 +143,13 @@ def headline(review: Review) -> str:
         incident.server: outcome for incident in review.incidents if (outcome := repair_outcome(incident.events))
     }
     return " ".join([*sentences, *repair_sentences(repairs, review.failed_programs)])
+
+
+def _headline_of_program(review: Review) -> str:
+    sentences = list(_healing(review)) or ["IACE changed no parameter."]
+    if review.problems:
+        sentences.append(f"{problems_text([problem.severity for problem in review.problems])}.")
+    return " ".join(sentences)
 
 
 def _trial_events(review: Review) -> list[PastEvent]:

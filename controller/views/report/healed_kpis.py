@@ -40,10 +40,10 @@ def _has_healed_supply(trial: TrialSummary) -> bool:
 def _better_kpis(trial: TrialSummary, catalogue: Mapping[str, Kpi]) -> Iterator[str]:
     """The KPIs that would be outside their limits without the trial, and are better with it."""
     without, measured = trial.without or trial.baseline, trial.measured or {}
-    for name in (*KPI_LABELS, *(name for name, kpi in catalogue.items() if kpi.is_own)):
+    for name in dict.fromkeys((*KPI_LABELS, *(name for name, kpi in catalogue.items() if kpi.is_own))):
         limit = catalogue[name].limit if name in catalogue.keys() & without.keys() & measured.keys() else None
         if limit is None or limit.status(without[name]) is KpiStatus.HEALTHY:
             continue
         if (measured[name] - without[name]) * (limit.healthy - without[name]) > 0.0:
             earlier = f"an estimated {without[name]:.3g}" if trial.without else quantity(without[name])
-            yield f"{KPI_LABELS.get(name, name)} {quantity(measured[name])} instead of {earlier}"
+            yield f"{catalogue[name].label} {quantity(measured[name])} instead of {earlier}"

@@ -84,7 +84,7 @@ def kpis_png(record: RunRecord) -> bytes:
     if isolations and any(map(math.isfinite, history.harm)):  # one bad node barely moves the KPIs of a large cluster
         curves.insert(0, (_HARM, history.harm))
     nodes = list(dict.fromkeys(isolation.node for isolation in isolations))
-    parameters = _changed_parameters(history)
+    parameters = _changed_parameters(record)
     lane_count = 1 + len(nodes[:_LANES_MAX])
     heights = [_LANE] * lane_count + [_ROW] * (len(curves) + len(parameters))
     figure, rows = chart.stacked(_WIDTH, heights, top=0.75, bottom=1.0)
@@ -118,11 +118,14 @@ def spans(history: KpiHistory) -> Iterator[tuple[Phase, float, float]]:
             start = tick
 
 
-def _changed_parameters(history: KpiHistory) -> list[tuple[str, ...]]:
-    """The parameters that have changed; the couplings share a row."""
+def _changed_parameters(record: RunRecord) -> list[tuple[str, ...]]:
+    """The parameters that have changed; the couplings of a cluster share a row."""
+    history = record.history
     values = {(name, value) for setting in set(filter(None, history.parameters)) for name, value in setting.items()}
     counts = Counter(name for name, _ in values)
     changed = sorted(name for name in counts if counts[name] > 1)
+    if record.is_of_program:
+        return [(name,) for name in changed]
     couplings = [] if set(COUPLINGS).isdisjoint(changed) else [COUPLINGS]
     return [*couplings, *((name,) for name in changed if name not in COUPLINGS)]
 
@@ -138,7 +141,11 @@ def _title(figure: Figure, record: RunRecord, isolated: Sequence[str]) -> None:
         verdict = f"{names} bad and isolated · {verdict}"
         colour = _REPAIRED if colour == _GOOD else colour
     parts = [record.system, *([terms.sizes(record.nodes, record.clusters)] if record.nodes else [])]
-    subtitle = " · ".join([*parts, *([f"seed {record.seed}", f"scenario {record.scenario}"] if terms.tunable else [])])
+    if record.is_of_program:
+        parts.append(record.plant)
+    elif terms.tunable:
+        parts += [f"seed {record.seed}", f"scenario {record.scenario}"]
+    subtitle = " · ".join(parts)
     height = figure.get_figheight()
     figure.text(0.95, height - 0.35, verdict, size=14, color=colour, weight="bold", transform=figure.dpi_scale_trans)
     figure.text(0.95, height - 0.58, subtitle, size=9.5, color=chart.SOFT, transform=figure.dpi_scale_trans)
@@ -208,7 +215,7 @@ def _kpi(row: Axes, record: RunRecord, kpi: Kpi, values: Sequence[float]) -> Non
         return
     _scale(row, kpi, finite)
     times_s = record.history.plant_time_s
-    style = "steps-post" if kpi.name in COUNTED else "default"
+    style = "steps-post" if kpi.known_name in COUNTED else "default"
     row.plot(times_s[: len(values)], values[: len(times_s)], color=chart.LINE, drawstyle=style)
     if math.isfinite(last := values[-1]):
         is_outside = kpi.limit is not None and kpi.limit.status(last) is not KpiStatus.HEALTHY
@@ -251,7 +258,7 @@ def parameter_row(row: Axes, record: RunRecord, names: Sequence[str]) -> None:
     for number, (name, colour) in enumerate(zip(names, _PARAMETER_COLOURS, strict=False)):
         series = [values[name] for _, values in samples]
         row.step([at_s for at_s, _ in samples], series, where="post", color=colour)
-        heading = f"{PARAMETER_SYMBOLS.get(name, name)} = {series[-1]:.3g}"
+        heading = f"{name if record.is_of_program else PARAMETER_SYMBOLS.get(name, name)} = {series[-1]:.3g}"
         row.text(0.22 * number, 1.07, heading, size=9.5, color=colour, weight="bold", transform=row.transAxes)
     extent = [0.0, *(1.25 * values[name] for _, values in samples for name in names)]
     row.set_ylim(min(extent), max(extent) if any(extent) else 1.0)

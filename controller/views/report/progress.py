@@ -19,6 +19,7 @@ from typing import IO, TYPE_CHECKING, Any, Self, cast
 from rich.console import Console, Group, RenderableType
 from rich.text import Text
 
+from controller.runtime.system_names import PROGRAM
 from controller.views.report import run_summary
 from controller.views.report.event_text import (
     Vocabulary,
@@ -80,6 +81,7 @@ class RunConsole:
         self._real_time = real_time
         self._next_s = -math.inf
         self._status = RunStatus(catalogue, terms=vocabulary(system))
+        self._is_program = system == PROGRAM
         self._live: Live | None = None
         self._logged_situation: object = None
 
@@ -96,11 +98,22 @@ class RunConsole:
     def __exit__(self, *_exception: object) -> None:
         self._stop()
 
+    def describe(self, catalogue: Mapping[str, Kpi], system: str) -> None:
+        """Show these KPIs from now on, in the terms of this system."""
+        self._status.catalogue = catalogue
+        self._status.terms = vocabulary(system)
+        self._is_program = system == PROGRAM
+
     def phase_started(self, phase: Phase, ticks: int | None = None) -> None:
         """A phase, or the governing window, starts; `ticks` is its length, None if it is unknown."""
         self._status.stage, self._status.done, self._status.total = phase, 0, ticks
         terms = self._status.terms
-        if not terms.is_fleet:
+        if self._is_program:
+            if phase not in (Phase.PHASE_II, Phase.PHASE_III, Phase.PHASE_IV):  # these take no time
+                self._write_milestone(
+                    terms.meaning(phase) if phase is Phase.PHASE_I else f"{phase}: {terms.meaning(phase)}"
+                )
+        elif not terms.is_fleet:
             self._write_milestone(f"{phase}: {terms.meaning(phase)}" + (f", {ticks} ticks" if ticks else ""))
         elif phase in (Phase.PHASE_I, Phase.PHASE_III):
             self._write_milestone(terms.meaning(phase))
@@ -140,8 +153,8 @@ class RunConsole:
     def phase_ended(self, result: PhaseResult) -> None:
         """Show the results of a phase's checks."""
         self._status.results[result.phase] = result
-        if self._status.terms.is_fleet:
-            for text in run_summary.fleet_warnings([result]):
+        if self._status.terms.is_fleet or self._is_program:
+            for text in run_summary.check_warnings([result]):
                 self.say(text)
         else:
             self._write_milestone(f"{result.phase} {result.verdict}: {checks_text(result)}")
@@ -308,7 +321,7 @@ def _fleet_status(status: RunStatus) -> str:
 def summary(record: RunRecord, paths: Sequence[Path], *, is_fleet: bool = False) -> RenderableType:
     """The summary at the end of a run: what happened, the verdict, what to do, and the path of the report."""
     tables = (
-        run_summary.phases,
+        *(() if record.is_of_program else (run_summary.phases,)),  # its failed checks are in the log
         run_summary.kpis,
         run_summary.anomalies,
         run_summary.isolations,

@@ -13,6 +13,7 @@ from dataclasses import dataclass, field, replace
 
 import numpy as np
 
+from controller.runtime.system_names import PROGRAM
 from controller.views.report.documents import PlantDescription, RefusalGroup
 from controller.views.report.plant_calendar import PlantCalendar
 from controller.views.report.timeline import Timeline, timeline
@@ -105,14 +106,18 @@ class KpiHistory:
     def not_known(self, catalogue: Mapping[str, Kpi], window_ticks: int) -> dict[str, int]:
         """KPIs with a limit that have no current values, with the ticks since the last one.
 
-        A KPI without any value is not included. A single missing value is tolerated: a KPI counts as unknown after
-        `UNKNOWN_TICKS` missing values in a row, or if more than half of the `window_ticks` used to judge it are
-        missing.
+        A KPI without any value is included only if the owner has declared it. A single missing value is tolerated: a
+        KPI counts as unknown after `UNKNOWN_TICKS` missing values in a row, or if more than half of the `window_ticks`
+        used to judge it are missing.
         """
         unknown = {}
         for name, series in self.values.items():
             kpi = catalogue.get(name)
-            if kpi is None or kpi.limit is None or not any(map(math.isfinite, series)):
+            if kpi is None or kpi.limit is None:
+                continue
+            if not any(map(math.isfinite, series)):
+                if kpi.is_own:
+                    unknown[name] = len(series)
                 continue
             missing = [not math.isfinite(value) for value in series]
             ticks_missing, window = missing[::-1].index(False), missing[-window_ticks:]
@@ -171,6 +176,11 @@ class RunRecord:
     calendar: PlantCalendar = field(default_factory=PlantCalendar)  # converts plant times to times of day
     # by KPI, its latest forecast as it was first made, with that plant time
     forecasts: dict[str, tuple[float, LimitForecast]] = field(default_factory=dict)
+
+    @property
+    def is_of_program(self) -> bool:
+        """Whether the governed system is an owner's program."""
+        return self.system == PROGRAM
 
     def add_event(self, recorded: Recorded) -> None:
         """Add an event that is in the journal."""

@@ -81,11 +81,11 @@ def kpis(record: RunRecord) -> Table:
     """The KPIs with a limit, and those that count bad nodes."""
     rows, is_fleet = [], vocabulary(record.system).is_fleet
     for name, kpi in record.catalogue.items():
-        if name == SLOW_RATIO and slow_share_of(record.catalogue) != "requests":
+        if kpi.known_name == SLOW_RATIO and slow_share_of(record.catalogue) != "requests":
             continue
         values = record.history.values.get(name, [])
         summary = kpi_summary(kpi, values)
-        as_text = percent if name in (ERROR_RATIO, SLOW_RATIO) else quantity
+        as_text = percent if kpi.known_name in (ERROR_RATIO, SLOW_RATIO) else quantity
         if summary["min"] is not None and summary["max"] is not None and (kpi.limit is not None or name in COUNTED):
             rows.append(
                 (
@@ -189,23 +189,28 @@ def blocked(record: RunRecord) -> Table:
 def healing(record: RunRecord) -> Table:
     """The trials: the parameters that each has changed, and the KPIs that needed it, before and after."""
     rows = []
+    known_symbols = {} if record.is_of_program else PARAMETER_SYMBOLS
     for trial in record.timeline().trials:
-        symbols = {**PARAMETER_SYMBOLS, **{name: name for name in trial.after if name not in PARAMETER_SYMBOLS}}
+        symbols = {**known_symbols, **{name: name for name in trial.after if name not in known_symbols}}
         changed = [name for name in symbols if trial.before.get(name) != trial.after.get(name)]
         figures = [(symbols[name], quantity(trial.before[name]), "", quantity(trial.after[name])) for name in changed]
-        figures += _kpis_of_trial(trial, record.catalogue)
+        figures += _kpis_of_trial(trial, record)
         first = (str(trial.trial), trial.outcome.replace("_", " "))
         rows += [(*(("", "") if position else first), *cells) for position, cells in enumerate(figures)]
     untuned = "expected without it" if any(row[4] for row in rows) else ""
     return Table("Healing", ("trial", "outcome", "parameter or KPI", "before", untuned, "after"), rows, 4)
 
 
-def _kpis_of_trial(trial: TrialSummary, catalogue: Mapping[str, Kpi]) -> list[tuple[str, str, str, str]]:
+def _kpis_of_trial(trial: TrialSummary, record: RunRecord) -> list[tuple[str, str, str, str]]:
     """The KPIs that needed a trial: name, value at its start, the model's prediction without it, and mean after it.
 
     KPIs are averages, so their values at the start of an early trial do not show what was coming. Those that the model
-    expected to leave their limits are listed too.
+    expected to leave their limits are listed too. Of a program, all KPIs are listed, since any may have suffered.
     """
+    catalogue = record.catalogue
+    if record.is_of_program:
+        names_before = (name for name in catalogue if name in trial.baseline)
+        return [(name, quantity(trial.baseline[name]), "", _measured(trial, name)) for name in names_before]
     diagnosis = trial.diagnosis or {}
     evidence = diagnosis.get("evidence", {})
     untuned = {name: evidence[key] for name in TUNABLE_KPIS if (key := f"{name}_untuned") in evidence}
@@ -217,11 +222,16 @@ def _kpis_of_trial(trial: TrialSummary, catalogue: Mapping[str, Kpi]) -> list[tu
             name,
             quantity(evidence.get(name, trial.baseline[name])),
             quantity(untuned[name]) if name in untuned else "",
-            quantity(trial.measured[name]) if trial.measured else "not measured",
+            _measured(trial, name),
         )
         for name in names or [SUPPLY_KPI if trial.direction == ALPHA else "action_cost"]
         if name in trial.baseline
     ]
+
+
+def _measured(trial: TrialSummary, name: str) -> str:
+    value = (trial.measured or {}).get(name)
+    return "not measured" if value is None else quantity(value)
 
 
 def _is_outside(kpi: Kpi | None, value: float) -> bool:
@@ -279,10 +289,10 @@ def fleet_result(record: RunRecord, outcome: Outcome) -> list[str]:
     result = result if reasons or outcome.judged else "no result"
     size = f" on {counted(record.nodes, 'server')}" if record.nodes else ""
     headline = f"{'Dry run' if record.dry_run else 'Run'}{size}: {result}"
-    return [f"{headline} (exit code {int(outcome.code)})", *lines, *fleet_warnings(record.phases)]
+    return [f"{headline} (exit code {int(outcome.code)})", *lines, *check_warnings(record.phases)]
 
 
-def fleet_warnings(results: Iterable[PhaseResult]) -> list[str]:
+def check_warnings(results: Iterable[PhaseResult]) -> list[str]:
     """The messages of the checks that found a problem, but not those about KPIs, which other lines show."""
     checks = (check for result in results for check in result.checks)
     problems = (check for check in checks if check.status not in (CheckStatus.PASSED, CheckStatus.SKIPPED))
@@ -405,9 +415,9 @@ def markdown(record: RunRecord, report: RunReport, proposals_dir: str, *, journa
     changing = [proposal for proposal in report["proposals"] if proposal["kind"] != "none"]
     sections = (
         _head(record, record.final_outcome()),
-        () if is_fleet else _phases(record),
+        () if is_fleet else _checks_of_program(record) if record.is_of_program else _phases(record),
         _section(kpis(record), "There is no data."),
-        _isolations(record),
+        () if record.is_of_program else _isolations(record),
         () if is_fleet else _unseen(record),
         _refusals(record),
         _healing(record),
@@ -434,6 +444,9 @@ def _head(record: RunRecord, outcome: Outcome) -> Iterator[str]:
     yield ""
     window = f", governing window of {record.ticks} ticks" if record.ticks else ""  # a daemon has none
     dry = observed or (" Dry run: no action was taken." if record.dry_run else "")
+    if record.is_of_program:
+        yield f"The program at {inline(record.plant)}{window}.{dry}"
+        return
     script = f", seed {record.seed}, scenario {inline(record.scenario)}"
     if record.system == UNKNOWN:
         yield f"Plant {inline(record.plant)}, without connection.{dry}"
@@ -448,6 +461,13 @@ def _phases(record: RunRecord) -> Iterator[str]:
     if notes:
         yield ""
         yield from _few([f"- `{check.name}` {check.ending}: {_brief(check.message)}" for check in notes])
+
+
+def _checks_of_program(record: RunRecord) -> Iterator[str]:
+    """The checks that have found a problem; nothing if none has."""
+    if warnings := check_warnings(record.phases):
+        yield from ("## Checks", "")
+        yield from _few([f"- {_brief(text)}" for text in warnings])
 
 
 def _isolations(record: RunRecord) -> Iterator[str]:
@@ -491,11 +511,13 @@ def _healing(record: RunRecord) -> Iterator[str]:
     trials = record.timeline().trials
     if not trials:
         return
-    rows = [("trial", "change", "KPIs without it → with it", "why", "objective", "violation", "outcome")]
+    totals = () if record.is_of_program else ("objective", "violation")
+    compared = "KPIs before → after" if record.is_of_program else "KPIs without it → with it"
+    rows = [("trial", "change", compared, "why", *totals, "outcome")]
     for trial in trials:
         outcome = trial.outcome.replace("_", " ") + (f": {trial.rollback_reason}" if trial.rollback_reason else "")
-        figures = _before_after(trial, "objective"), _before_after(trial, "violation")
-        kpi_rows = _kpis_of_trial(trial, record.catalogue)
+        figures = (_before_after(trial, name) for name in totals)
+        kpi_rows = _kpis_of_trial(trial, record)
         needed = ", ".join(f"{name} {without or before} → {after}" for name, before, without, after in kpi_rows)
         rows.append((str(trial.trial), changes(trial.before, trial.after), needed, trial.reason, *figures, outcome))
     yield from ("## Healing", "")
@@ -503,8 +525,7 @@ def _healing(record: RunRecord) -> Iterator[str]:
 
 
 def _before_after(trial: TrialSummary, name: str) -> str:
-    value = quantity(trial.measured[name]) if trial.measured else "not measured"
-    return f"{quantity((trial.without or trial.baseline)[name])} → {value}"
+    return f"{quantity((trial.without or trial.baseline)[name])} → {_measured(trial, name)}"
 
 
 def _proposals(proposals: Sequence[ProposalSummary], directory: str) -> Iterator[str]:

@@ -44,7 +44,7 @@ def what_happened(record: RunRecord) -> list[str]:
     has_governed = any(event.kind is EventKind.WINDOW_ENDED for event in events)
     if not subjects and has_governed and record.nodes:
         paragraphs.append("IACE found no other node to isolate." if paragraphs else "IACE found no node to isolate.")
-    return [*paragraphs, *_healing(timeline, events)]
+    return [*paragraphs, *_healing(timeline, events, "program" if record.is_of_program else "cluster")]
 
 
 def _confirmations(events: Sequence[Event]) -> dict[str, list[Event]]:
@@ -117,13 +117,13 @@ def _why_not_isolated(subject: str, record: RunRecord, timeline: Timeline) -> li
     return [f"IACE did not isolate it: {why_refused(latest, vocabulary(record.system))}."]
 
 
-def _healing(timeline: Timeline, events: Sequence[Event]) -> list[str]:
+def _healing(timeline: Timeline, events: Sequence[Event], system: str) -> list[str]:
     """How many changes of the parameters IACE tried and kept. `healing_result` adds what they achieved."""
     trials = [trial for trial in timeline.trials if trial.direction != UNDO]
     if not trials:
         return []
     kept = sum(trial.outcome == "kept" for trial in trials)
-    paragraph = f"IACE tried {counted(len(trials), 'change')} of the cluster's parameters, and kept {kept or 'none'}."
+    paragraph = f"IACE tried {counted(len(trials), 'change')} of the {system}'s parameters, and kept {kept or 'none'}."
     if any(event.kind is EventKind.HEALING_UNDONE for event in events):
-        paragraph += " The cluster did worse than before healing, so IACE decided to restore your values."
+        paragraph += f" The {system} did worse than before healing, so IACE decided to restore your values."
     return [paragraph]

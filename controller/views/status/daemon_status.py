@@ -172,7 +172,8 @@ class DaemonStatus:
     def idleness(self) -> Idleness | None:
         """Why IACE isolates no server and changes no parameters; None if it acts."""
         stopped_by = self.decided.stopped_by
-        cannot_isolate = self.connected and Guard.CAPABILITY in stopped_by  # a plant says what it supports
+        # A plant says what it supports. A program has nothing to isolate, and is healed nevertheless.
+        cannot_isolate = self.connected and Guard.CAPABILITY in stopped_by and not self.record.is_of_program
         cases = {
             Idleness.OTHER_CONTROLLER: bool(self.held_by),
             Idleness.DRY_RUN: Guard.DRY_RUN in stopped_by,
@@ -423,9 +424,12 @@ def state(status: DaemonStatus) -> ControllerFields:
 
 def tunables(status: DaemonStatus) -> list[TunableFields]:
     """The declared parameters of a system that shows any."""
-    present = status.parameters
-    if present is None:
-        return []
+    return [] if status.parameters is None else declared_parameters(status)
+
+
+def declared_parameters(status: DaemonStatus) -> list[TunableFields]:
+    """The declared parameters, with their values if the system shows them."""
+    present: Mapping[str, float] = status.parameters or {}
     tuned = status.durable.tuned
     usual = {name: values.usual for name, values in tuned.items() if present.get(name) == values.healed}
     return [

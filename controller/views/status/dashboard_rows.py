@@ -14,7 +14,6 @@ from controller.views.status.daemon_status import DaemonStatus
 from controller.views.status.event_index import ACTS
 from controller.views.status.problem_texts import ShownProblem
 from metrics.export.snapshot import ActionRow, StatusRow, Urgency
-from metrics.kpi import KPI_LABELS
 from metrics.shell_text import iace_command
 from metrics.time_text import unix_time
 from state.journal.records import ProposalStatus
@@ -85,7 +84,8 @@ def _problem_rows(status: DaemonStatus, problems: Sequence[ShownProblem]) -> Ite
         services = services or {problem.subject} & known.keys()
         service = services.pop() if len(services) == 1 else ""
         urgency = _URGENCIES[fields["severity"]]
-        text = fields["what"].replace(problem.subject, KPI_LABELS.get(problem.subject, problem.subject), 1)
+        kpi = status.catalogue.get(problem.subject)
+        text = fields["what"] if kpi is None else fields["what"].replace(kpi.name, kpi.label, 1)
         yield StatusRow(problem.alert, service, text, fields["to_do"], urgency, problem.since_s)
 
 

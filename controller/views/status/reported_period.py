@@ -5,6 +5,7 @@ from collections.abc import Callable, Iterable
 from functools import cache
 
 from controller.views.report.problem_history import problems_in
+from controller.views.report.reported_trials import reported_trials
 from controller.views.status.daemon_status import DaemonStatus
 from controller.views.status.problem_texts import opening_events
 from controller.views.telemetry.counters import SERIES_END
@@ -26,6 +27,7 @@ class ReportedPeriod:
         events: by service, those about its servers.
         zone_shifts: the events that have begun one, in any service.
         problems: those that were reported, with the present `problems` that have begun before the period.
+        trials: those of parameters that have begun in the period.
         series: by service, the names of the series with its servers' bad requests.
     """
 
@@ -48,6 +50,7 @@ class ReportedPeriod:
         self.events = _by_service(status, events, service_of)
         self.zone_shifts = [event for event in events if event.kind is EventKind.ZONE_SHIFT_STARTED]
         self.problems = problems_in(events, opening_events(status, problems))
+        self.trials = reported_trials(events, status.record)
         self.series = defaultdict[str, list[str]](list)
         for name in store.series(PREFIX, endings=(*ENDS, SERIES_END), from_ns=round(self.from_s * NS_PER_S)):
             self.series[service_of(name.removeprefix(PREFIX).rpartition(".")[0])].append(name)

@@ -57,6 +57,8 @@ class Advice:
 def why_idle(status: DaemonStatus) -> str | None:
     """Why IACE as a whole takes no action; None if it acts."""
     has_only_kpis = status.assessment is not None and status.view is None and status.parameters is None
+    if has_only_kpis and status.record.is_of_program:
+        return "the program shows no parameters"
     if has_only_kpis and not status.terms.is_fleet:
         return "the cluster shows neither nodes nor parameters"
     if status.idleness is None:

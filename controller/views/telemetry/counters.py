@@ -79,19 +79,13 @@ class Meter:
     """
 
     def __init__(self, config: Config, spared: SparedEstimate | None = None) -> None:
-        is_fleet = config.plant.kind == "fleet"  # it has its own signals and no parameters
-        reasons: Iterable[str] = config.fleet.signals if is_fleet else REASONS.values()
-        parameters: Iterable[str] = () if is_fleet else {**PARAMETER_BOUNDS, **config.parameters}
+        self.declare(config)
         self.emission_tokens = 0.0
         self.burned_tokens = 0.0
         self.transactions: dict[str, float] = {}
-        self.isolations = dict.fromkeys((*reasons, OPERATOR), 0)
         self.reductions = 0
         self.restorations = 0
         self.blocked = {guard.value: 0 for guard in sorted(SAFETY_GUARDS)}
-        self.anomalies = {(kpi, severity): 0 for kpi in config.catalogue() for severity in ("warning", "critical")}
-        self.trials = {(name, outcome): 0 for name in parameters for outcome in TRIAL_OUTCOMES.values()}
-        self.trials_ended = dict.fromkeys(TRIAL_OUTCOMES.values(), 0) if self.trials else {}
         self.repairs = {
             (str(step + 1), outcome.value): 0 for step in range(config.repair_steps) for outcome in OUTCOMES
         }
@@ -106,6 +100,21 @@ class Meter:
         self.tick_lag_s: float | None = None
         self._history = IsolationHistory(keeps_past=False)
         self._tried: tuple[str, ...] = ()
+
+    def declare(self, config: Config) -> None:
+        """Start the counters whose labels depend on the kind of system."""
+        reasons: Iterable[str] = (*REASONS.values(), OPERATOR)
+        parameters: Iterable[str] = {**PARAMETER_BOUNDS, **config.parameters}
+        if config.plant.kind == "fleet":
+            reasons = (*config.fleet.signals, OPERATOR)
+            parameters = ()
+        elif config.is_program:
+            reasons = ()
+            parameters = config.parameters
+        self.isolations = dict.fromkeys(reasons, 0)
+        self.anomalies = {(kpi, severity): 0 for kpi in config.catalogue() for severity in ("warning", "critical")}
+        self.trials = {(name, outcome): 0 for name in parameters for outcome in TRIAL_OUTCOMES.values()}
+        self.trials_ended = dict.fromkeys(TRIAL_OUTCOMES.values(), 0) if self.trials else {}
 
     def tick(self, observation: Observation, assessment: Assessment) -> None:
         """Count what one tick brought."""

@@ -193,6 +193,8 @@ def snapshot(
         earlier: a snapshot of the same `status`; its values of nodes and services are used again.
     """
     node_view, status = None if assessment is None else view_nodes(assessment), status or Status()
+    known_kpis = {kpi.known_name for kpi in record.catalogue.values()}
+    may_settle = _MAY_SETTLE & known_kpis
     values: dict[str, Any] = {name: copy(getattr(meter, name)) for name in _COUNTERS}
     if meter.repairs:
         values["repair_failed"] = sum(server.needs_person for server in status.servers.values())
@@ -208,7 +210,7 @@ def snapshot(
     if assessment is not None:
         values |= {
             "kpis": {name: verdict.value for name, verdict in assessment.kpis.items()},
-            "kpi_settling": {name: kpi.is_settling for name, kpi in assessment.kpis.items() if name in _MAY_SETTLE},
+            "kpi_settling": {name: kpi.is_settling for name, kpi in assessment.kpis.items() if name in may_settle},
             "forecasts": None if config.plant.kind == "fleet" else assessment.limit_forecasts,
             "scores": dict(assessment.scores),
             "received_s": assessment.received_s,
@@ -244,6 +246,7 @@ def snapshot(
         states=tuple(phase.value for phase in Phase),
         phase_results=_phase_results(record),
         phase_durations_s={result.phase.value: result.ended_s - result.started_s for result in record.phases},
+        owners_kpis=frozenset(record.catalogue.keys() - known_kpis),
         kpi_limits=limits,
         kpi_signs={
             name: 1.0 if kpi.alert_limit.side is Side.AT_LEAST else -1.0
@@ -251,8 +254,8 @@ def snapshot(
             if kpi.alert_limit is not None
         },
         parameters={} if parameters is None else parameters.as_dict(),
-        emission_tokens=meter.emission_tokens if "emission" in record.catalogue.keys() - unpublished else None,
-        burned_tokens=meter.burned_tokens if "burned" in record.catalogue.keys() - unpublished else None,
+        emission_tokens=meter.emission_tokens if "emission" in known_kpis - unpublished else None,
+        burned_tokens=meter.burned_tokens if "burned" in known_kpis - unpublished else None,
         nodes_judged=_judged(node_view, state) if leader and not lacks_nodes else None,
         wells_blocked={guard.value: blocking.count(guard) for guard in sorted(SAFETY_GUARDS)},
         isolations_refused=_refused(status),

@@ -1,0 +1,63 @@
+"""Formats trials and parameters, for `iace report` and `iace explain`."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import TYPE_CHECKING
+
+from rich.console import Group, RenderableType
+
+from controller.commands.tables import line, problem_report, section, styled, when
+from metrics.number_text import counted, quantity
+
+if TYPE_CHECKING:
+    from controller.views.answers.explanation import ExplainedParameterFields
+    from controller.views.answers.service_report import BeforeAfterFields, ProblemReportFields, ReportedTrialFields
+
+TRIALS_MAX = 20  # in a report; its JSON has all
+_MODES = {
+    "act": "IACE tries other values by itself when a limit breaks",
+    "approve": "IACE tries other values after your approval",
+    "observe": "IACE never changes it",
+}
+
+
+def report(document: ProblemReportFields) -> RenderableType:
+    """The report on a system without services: its problems, and then its healing."""
+    trials = document.get("trials") or ()
+    kept = sum(trial["outcome"] == "kept" for trial in trials)
+    title = f"Healing: {counted(len(trials), 'trial')}, {kept or 'none'} kept" if trials else "Healing: no trial"
+    shown = f"; the latest {TRIALS_MAX} follow" if len(trials) > TRIALS_MAX else ""
+    return Group(problem_report(document), styled(title + shown, "bold"), *_trial_lines(trials[-TRIALS_MAX:]))
+
+
+def parameter_lines(parameter: ExplainedParameterFields) -> Iterator[RenderableType]:
+    """A parameter: its values, what IACE may do with it, why it holds back, and its latest trials."""
+    value = "unknown" if parameter["value"] is None else f"{parameter['value']:.15g}"
+    origin = "" if parameter["value"] is None else " (your value)"
+    if parameter["usual"] is not None:
+        origin = f" ({'on trial' if parameter['is_on_trial'] else 'healed'}; your value is {parameter['usual']:.15g})"
+    yield styled(f"{parameter['name']} = {value}{origin}", "bold")
+    whole = ", whole numbers" if parameter["whole"] else ""
+    yield line(f"range: {parameter['min']:.15g} to {parameter['max']:.15g}{whole}")
+    yield line(f"mode {parameter['mode']}: {_MODES[parameter['mode']]}")
+    yield from section("why IACE does not change it now", parameter["held_back"])
+    yield styled("its latest trials", "bold")
+    yield from _trial_lines(parameter["trials"]) if parameter["trials"] else [line("none among the recent events")]
+
+
+def _trial_lines(trials: Sequence[ReportedTrialFields]) -> Iterator[RenderableType]:
+    for trial in trials:
+        values = ", ".join(map(_before_after, trial["parameters"])) or "back at the values before it"
+        outcome = trial["outcome"].replace("_", " ")
+        yield line(f"trial {trial['trial']} at {when(trial, 'started')}, {outcome}: {values}")
+        yield line(f"why: {trial['reason']}", indent=4)
+        if trial["kpis"]:
+            yield line(f"KPIs: {', '.join(map(_before_after, trial['kpis']))}", indent=4)
+        if trial["result"]:
+            yield line(f"result: {trial['result']}", indent=4)
+
+
+def _before_after(figures: BeforeAfterFields) -> str:
+    after = "not measured" if figures["after"] is None else quantity(figures["after"])
+    return f"{figures['name']} {quantity(figures['before'])} → {after}"

@@ -1,0 +1,3 @@
+"""Names the kinds of system as journals, reports and the API do in their field `system`."""
+
+PROGRAM = "program"  # an owner's program, which has only the KPIs and parameters that the configuration declares

@@ -1,0 +1,58 @@
+"""Explains a declared parameter for `/api/explain`: its values, its trials, and why IACE leaves it alone."""
+
+from collections.abc import Iterator
+
+from controller.views.answers.explanation import ExplainedParameterFields
+from controller.views.answers.status import TunableFields
+from controller.views.report.event_text import why_refused
+from controller.views.report.reported_trials import reported_trials
+from controller.views.status.daemon_status import DaemonStatus, declared_parameters
+from controller.views.status.problem_summary import HELD_BACK_S
+from controller.views.status.server_texts import why_idle
+from state.machine.event import EventKind
+from state.nodes.isolation import Mode
+
+TRIALS_LISTED = 5
+_STEPS = (EventKind.TRIAL_STARTED, EventKind.TRIAL_STEERED)
+
+
+def explained_parameter(status: DaemonStatus, name: str) -> ExplainedParameterFields | None:
+    """The parameter with this name; None if healing has no such parameter."""
+    fields = next((fields for fields in declared_parameters(status) if fields["name"] == name), None)
+    if fields is None:
+        return None
+    events = [recorded.event for recorded in list(status.record.events)]
+    # A search may move a parameter and take that back, so its last step alone does not say what it has tried.
+    steps = (event.data for event in events if event.kind in _STEPS)
+    numbers = {step["trial"] for step in steps if step["from"].get(name) != step["to"].get(name)}
+    trials = [trial for trial in reported_trials(events, status.record) if trial["trial"] in numbers]
+    trial = status.durable.trial
+    is_on_trial = trial is not None and trial.number in numbers
+    if trial is not None and is_on_trial and fields["usual"] is None:
+        tuned = status.durable.tuned.get(name)
+        previous = trial.previous.get(name)
+        fields["usual"] = tuned.usual if tuned is not None and tuned.healed == previous else previous
+    return {
+        **fields,
+        "is_on_trial": is_on_trial,
+        "trials": trials[-TRIALS_LISTED:],
+        "held_back": [] if is_on_trial else list(dict.fromkeys(_held_back(status, fields))),
+    }
+
+
+def _held_back(status: DaemonStatus, fields: TunableFields) -> Iterator[str]:
+    """Why IACE does not change a parameter at present."""
+    if not status.healing.enabled:
+        yield "healing is switched off (healing.enabled)"
+    if reason := status.no_healing or why_idle(status):
+        yield reason
+    if status.parameters is not None and (problem := status.healing.problems(status.parameters).get(fields["name"])):
+        yield problem
+    if fields["mode"] == Mode.OBSERVE:
+        yield "its mode is observe"
+    refusals = [refused.latest for refused in status.refused(status.now_s - HELD_BACK_S)]
+    yield from (why_refused(refusal, status.terms) for refusal in refusals if refusal.rule == "heal")
+    if status.durable.trial is not None:
+        yield f"trial {status.durable.trial.number} is open, and has not changed it so far"
+    elif status.assessment is not None and not status.assessment.unhealthy():
+        yield "no KPI stays outside its limit"
