@@ -23,6 +23,7 @@ from controller.runtime.format_version import NewerFormatError, read_document
 from controller.runtime.leadership.journal_access import open_stored
 from controller.runtime.leadership.plant_lease import LEASE_S, RENEW_S, Claim, PlantHeldError, describe_process
 from controller.runtime.readmission_process import FILE, FILE_VERSION, RELEASED, is_governed, overwrite
+from controller.runtime.system_names import PROGRAM, SYSTEM_NOTE
 from controller.views.alerting.alerts import by_name
 from controller.views.report.event_text import printable, vocabulary
 from controller.views.report.plant_calendar import PlantCalendar
@@ -258,7 +259,8 @@ def _configured_balancer(file: Path | None, data_dir: Path) -> tuple[list[Balanc
 
 def daemon_end(data_dir: Path) -> list[str]:
     """The last event of this directory's daemon, and what to do now; empty if there never was a daemon."""
-    events, command = _latest(data_dir, DAEMON)
+    events, notes = _latest(data_dir, DAEMON)
+    command = notes.get("command") or "iace govern"
     if not events:
         return []
     if is_governed(data_dir / DAEMON / FILE):
@@ -271,6 +273,8 @@ def daemon_end(data_dir: Path) -> list[str]:
     with suppress(IaceError):
         if not _journaled(journal_path(data_dir, DAEMON)).out_of_service():
             meanwhile = "it isolates no server; according to its journal, it has left none drained"
+    if notes.get(SYSTEM_NOTE) == PROGRAM:
+        meanwhile = "it watches no KPI, and starts no trial"
     lines += [f"meanwhile: {meanwhile}", *_to_do(events[-1], daemon=True)]
     return [*lines, f"to do: start IACE again: `{command}`; it continues from its journal"]
 
@@ -286,14 +290,14 @@ def run_end(data_dir: Path) -> list[str]:
     return [f"the latest run in {data_dir}: {_last_known(ended, events)}", *before, *_to_do(ended, daemon=False)]
 
 
-def _latest(data_dir: Path, run: str | None) -> tuple[list[Entry], str]:
-    """The last events of a journal, and the command that started the daemon; nothing if it cannot be read."""
+def _latest(data_dir: Path, run: str | None) -> tuple[list[Entry], Mapping[str, str]]:
+    """The last events of a journal, and its notes; nothing if it cannot be read."""
     try:
         with closing(open_stored(journal_path(data_dir, run))) as journal:
             events = list(journal.entries(max(1, journal.tip.seq - LATEST_EVENTS)))
-            return events, journal.noted("command") or "iace govern"
+            return events, journal.notes()
     except IaceError:
-        return [], ""
+        return [], {}
 
 
 def _last_known(entry: Entry, events: list[Entry]) -> str:

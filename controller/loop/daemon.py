@@ -33,7 +33,6 @@ from controller.loop.lifecycle.daemon_queries import DaemonQueries, Measured
 from controller.loop.lifecycle.older_events import OlderEvents
 from controller.loop.lifecycle.phase_runner import PhaseRunner
 from controller.loop.lifecycle.plant_connection import Job, PlantConnection
-from controller.loop.lifecycle.plant_identity import SYSTEM_NOTE
 from controller.loop.lifecycle.resumption import CLOCK_NOTE, TRIM_TICKS, resumed_record, resumed_s, steady_clock
 from controller.loop.loop import Loop
 from controller.loop.plant_time import PlantTime
@@ -45,6 +44,7 @@ from controller.runtime.leadership.journal_access import DirectoryLease
 from controller.runtime.leadership.plant_lease import RENEW_S, PlantHeldError
 from controller.runtime.log import set_up_log
 from controller.runtime.optional_outputs import optional_output
+from controller.runtime.system_names import SYSTEM_NOTE
 from controller.views.alerting.notifications import Notifier
 from controller.views.alerting.stored_notices import NOTIFY_NOTE
 from controller.views.answers.proposals import ProposalFields

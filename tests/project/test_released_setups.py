@@ -10,7 +10,6 @@ import shlex
 import tomllib
 from contextlib import ExitStack, closing
 from functools import partial
-from http.server import BaseHTTPRequestHandler
 
 import numpy as np
 import pytest
@@ -30,7 +29,7 @@ from state.governor_inputs import ProgramEnded
 from state.machine.event import EventKind
 from state.nodes.guards.guards import Guard
 from testbed.real.real_servers import need
-from testbed.real.served import ServedHttp
+from testbed.real.served_program import ServedProgram
 from testbed.real.waiting import until
 from testbed.real.writable_prometheus import WritablePrometheus
 from testbed.repository import RELEASED
@@ -209,32 +208,6 @@ def test_a_released_setup_acts_on_a_plain_fault(govern, text, failing):
         assert (program["node"], program["program"]) == (BAD, config.repair.command[0])
 
 
-class OwnSystem(ServedHttp):
-    """Publishes `kpis` and `parameters`. Each measurement is a second, and `ticks` counts them."""
-
-    def __init__(self, kpis, parameters):
-        self.kpis = kpis
-        self.ticks = 0
-        system = self
-
-        class Handler(BaseHTTPRequestHandler):
-            def do_GET(self):
-                system.ticks += self.path == "/field/curvature_metrics"
-                answers = {
-                    "/field/curvature_metrics": {"timestamp": system.ticks, **system.kpis},
-                    "/system/status": {},
-                    "/parameters": {"parameters": parameters},
-                }
-                body = json.dumps(answers.get(self.path, {})).encode()
-                self.send_response(200 if self.path in answers else 404)
-                self.send_header("Content-Type", "application/json")
-                self.send_header("Content-Length", str(len(body)))
-                self.end_headers()
-                self.wfile.write(body)
-
-        super().__init__(Handler)
-
-
 @pytest.mark.parametrize("text", OWN_SYSTEMS, ids=OWN_SYSTEMS.values())
 def test_a_released_setup_for_an_own_system_proposes_a_search(text, start_iace, tmp_path):
     """Once a declared KPI breaks its limit, the daemon asks for approval to search the declared parameters."""
@@ -248,7 +221,7 @@ def test_a_released_setup_for_an_own_system_proposes_a_search(text, start_iace, 
         proposals = [json.loads(file.read_text()) for file in tmp_path.glob("data/govern/proposals/*.json")]
         return [proposal for proposal in proposals if proposal["carried_out_by"] == "trial"]
 
-    with OwnSystem(kpis, parameters) as system:
+    with ServedProgram(lambda _: kpis, parameters) as system:
         options = ("--url", system.url, "--interval", 0.05, "--data-dir", "data")
         daemon = start_iace(
             "govern", *options, cwd=tmp_path, env={"IACE_API__PORT": "0", "IACE_SCHEDULE__REPORT_S": "1"}

@@ -182,7 +182,7 @@ class FakePort:
         return {"service": service, "mode": "observe", "since": None, "since_s": 1.0, "totals": totals, **report}
 
     def problem_report(self, _last_s):
-        return {"since": None, "problems": []}
+        return {"since": None, "problems": [], "trials": []}
 
     def approvals(self):
         return self.told_approvals

@@ -8,11 +8,11 @@ from pathlib import Path
 
 from controller.loop.system_kind import SystemKind
 from controller.runtime.plant import PlantInfo
+from controller.runtime.system_names import SYSTEM_NOTE
 from metrics.errors import ConfigInvalidError
 from state.journal.journal import Journal
 
 PLANT_NOTE = "plant"
-SYSTEM_NOTE = "system"  # tells a program from a QECS cluster while its server is down
 
 
 def note_plant(journal: Journal, info: PlantInfo, system: SystemKind) -> None:

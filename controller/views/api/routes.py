@@ -13,6 +13,7 @@ from flask import Response, g, request
 from werkzeug.wsgi import ClosingIterator
 
 from controller.runtime.suggestions import did_you_mean, nearest, suggestion
+from controller.runtime.system_names import PROGRAM
 from controller.views.alerting import alerts
 from controller.views.answers.control import CommandAnswer, ErrorDetails, HealthAnswer, TokenFields
 from controller.views.answers.events import AnomaliesAnswer, EventsListAnswer, JournalAnswer
@@ -425,7 +426,8 @@ def _add_queries(routes: Routes, port: Port) -> None:
         except AmbiguousNameError as ambiguous:
             raise ApiError(404, str(ambiguous), fields={"suggestions": list(ambiguous.candidates)}) from None
         if explanation is None:
-            kinds = "server, service, cluster, KPI, alert, proposal or event"
+            parts = "KPI, parameter" if port.system == PROGRAM else "server, service, cluster, KPI"
+            kinds = f"{parts}, alert, proposal or event"
             raise telemetry.unknown(f"such {kinds}", subject, port.names())
         return {"data": explanation}
 

@@ -41,6 +41,7 @@ from controller.views.report.run_record import KpiHistory, RunRecord
 from controller.views.report.run_summary import limit_text, sparkline
 from controller.views.report.what_happened import what_happened
 from metrics.kpi import ERROR_RATIO, SLOW_RATIO, Kpi, KpiStatus, shown
+from metrics.number_text import quantity
 from metrics.time_text import date_time
 from state.exit_codes import CheckStatus, PhaseResult, PhaseVerdict
 from state.machine.event import BEFORE_GOVERNING, Event, EventKind, Phase
@@ -213,7 +214,8 @@ class RunConsole:
         for name in shown(SHOWN, status.catalogue, values):
             series = values.get(name)
             if series and math.isfinite(series[-1]) and status.catalogue[name].limit is not None:
-                parts.append(f"{name} {series[-1]:.3f}")
+                value = f"{series[-1]:.3f}" if status.catalogue[name].is_known else quantity(series[-1])
+                parts.append(f"{name} {value}")
         return ", ".join(parts)
 
     def _redraw(self) -> None:

@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import NamedTuple, TextIO
 
 from controller.runtime.suggestions import nearest
+from controller.runtime.system_names import PROGRAM
 from controller.runtime.terminal import terminal_width
 from controller.views.report.event_text import visible
 from controller.views.report.plant_calendar import PlantCalendar
@@ -84,6 +85,11 @@ class History:
 
     def _unix_s(self, at_s: float) -> float | None:
         return None if self.calendar is None else self.calendar.sample_unix_s(at_s)
+
+    @property
+    def is_of_program(self) -> bool:
+        """Whether it is of an owner's program, so that its name means nothing."""
+        return self.calendar is not None and self.calendar.system == PROGRAM
 
     @property
     def values(self) -> list[float]:
@@ -242,7 +248,7 @@ def as_overview(histories: Sequence[History]) -> str:
     summaries = [history.summary for history in by_name.values()]
     times_s = [sample.at_ns / NS_PER_S for summary in summaries for sample in (summary.first, summary.last)]
     lines = [f"from {histories[0].when(min(times_s))} to {histories[0].when(max(times_s))}"]
-    is_fleet = by_name.keys() <= FLEET_CATALOGUE.keys()
+    is_fleet = by_name.keys() <= FLEET_CATALOGUE.keys() and not histories[0].is_of_program
     labels = {name: FLEET_LABELS[name] if is_fleet else name for name in by_name}
     width = max(map(len, labels.values()))
     rows = _rows(list(by_name.values()))
@@ -260,7 +266,7 @@ def as_overview(histories: Sequence[History]) -> str:
 
 
 def _last_and_highest(name: str, history: History) -> str:
-    as_text = percent if name in (ERROR_RATIO, SLOW_RATIO) else "{:.4g}".format
+    as_text = percent if name in (ERROR_RATIO, SLOW_RATIO) and not history.is_of_program else "{:.4g}".format
     summary = history.summary
     return f"last {as_text(summary.last.value)}, highest {as_text(summary.highest)}"
 

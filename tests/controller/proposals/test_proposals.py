@@ -102,7 +102,7 @@ def test_no_step_is_proposed_for_a_kpi_without_parameters(healthy_run):
     assert (proposal["kind"], proposal["change"]["parameters"]) == ("kpi", {})
     assert "because no parameter affects these KPIs" in proposal["summary"]
     (proposal,) = proposals(healthy_run, unhealthy=("coherence",))
-    assert "the plant does not show its parameters" in proposal["summary"]
+    assert "the system does not show its parameters" in proposal["summary"]
 
 
 @pytest.mark.parametrize(
@@ -593,7 +593,7 @@ def test_no_trial_is_proposed_for_fixed_parameters(healthy_run):
     assert (trial["kind"], trial["carried_out_by"]) == ("parameters", "trial")
     (reason,) = proposals(healthy_run, **options, settable=False)
     assert (reason["kind"], reason["carried_out_by"], reason["change"]["parameters"]) == ("kpi", "people", {})
-    assert "because the plant's parameters cannot be changed" in reason["summary"]
+    assert "because the system's parameters cannot be changed" in reason["summary"]
 
 
 @pytest.mark.parametrize(
