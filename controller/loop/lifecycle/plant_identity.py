@@ -8,6 +8,7 @@ from pathlib import Path
 
 from controller.loop.system_kind import SystemKind
 from controller.runtime.plant import PlantInfo
+from controller.runtime.system_names import SYSTEM_NOTE
 from metrics.errors import ConfigInvalidError
 from state.journal.journal import Journal
 
@@ -17,6 +18,7 @@ PLANT_NOTE = "plant"
 def note_plant(journal: Journal, info: PlantInfo, system: SystemKind) -> None:
     """Store which system a journal belongs to."""
     journal.note(PLANT_NOTE, info.name)
+    journal.note(SYSTEM_NOTE, info.system)
     system.note_identity(journal)
 
 
