@@ -153,11 +153,6 @@ KPI_LABELS: Mapping[str, str] = {
 }
 
 
-def labels(kpis: Iterable[str]) -> str:
-    """The names of KPIs as operators know them."""
-    return ", ".join(KPI_LABELS.get(name, name) for name in kpis)
-
-
 class OwnChange(StrEnum):
     """What the controller itself can change in a cluster."""
 

@@ -269,22 +269,36 @@ class RestoreNode:
 class ApplyParameters:
     """Set the plant's control parameters.
 
-    `replaces` has the settings that may be overwritten. Any other value was set by somebody else, and stays. Without
-    it, all values are overwritten.
+    Attributes:
+        replaces: the settings that may be overwritten. Any other value was set by somebody else, and stays. Without
+            it, all values are overwritten.
+        unread: the values before and after a step that nobody has read back. The plant may have rounded or capped it,
+            so any value in its direction may be overwritten too.
+        is_urgent: it takes a step back in an outage, so it is sent even if the lease on the plant cannot be renewed.
+        is_forced: it is written even if the present values cannot be read.
     """
 
     key: str
     parameters: Parameters
     replaces: tuple[Mapping[str, float], ...] = field(default=(), compare=False)
+    unread: tuple[Mapping[str, float], Mapping[str, float]] | None = field(default=None, compare=False)
+    is_urgent: bool = field(default=False, compare=False)
+    is_forced: bool = field(default=False, compare=False)
 
     def applied_to(self, present: Parameters) -> Parameters:
         """The parameters to write to a plant that has the `present` ones."""
-        replaceable = {
-            name
-            for name, value in present.items()
-            if not self.replaces or any(value == setting.get(name) for setting in self.replaces)
-        }
-        return present | self.parameters.only(replaceable)
+        return present | self.parameters.only({name for name in present if self._replaces(name, present[name])})
+
+    def _replaces(self, name: str, value: float) -> bool:
+        if not self.replaces or any(value == setting.get(name) for setting in self.replaces):
+            return True
+        before, written = self.unread or ({}, {})
+        return name in before and is_towards(before[name], written[name], value)
+
+
+def is_towards(before: float, written: float, shown: float) -> bool:
+    """Whether a parameter has moved in the direction of a write."""
+    return (shown - before) * (written - before) > 0.0
 
 
 Action = IsolateNode | RestoreNode | ApplyParameters

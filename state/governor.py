@@ -123,7 +123,8 @@ class Governor:
         self._trials = _make_trials(settings)
         self._proposals = ProposalGovernance(self._trials, settings.healing)
         self._operators = OperatorCommands(self._nodes, self._trials, self._proposals)
-        self._last_good_parameters: Mapping[str, float] | None = None  # the parameters before the latest trial
+        failed = self.state.failed_rollback
+        self._last_good_parameters = None if failed is None else failed.previous  # those before the latest trial
 
     @property
     def policy(self) -> IsolationPolicy:
@@ -158,6 +159,17 @@ class Governor:
     def needs_past_work(self) -> bool:
         """Whether it acts on a fleet, and has not measured the work of its servers yet."""
         return self.policy.judges_benefit and not self._workload.has_history
+
+    def is_trial_unmeasured(self, received_s: float) -> bool:
+        """Whether values of a trial apply, and no tick has come for too long, so that `Unmeasured` is due."""
+        has_values = self.state.trial is not None or self.state.failed_rollback is not None
+        return has_values and not self._settings.dry_run and self._trials.is_silent(received_s)
+
+    @property
+    def awaits_kpis(self) -> bool:
+        """Whether a trial has taken a step back, and goes on if that brings its KPIs back."""
+        trial, record = self.state.trial, self.state.healing
+        return trial is not None and trial.rollback_key is None and record is not None and record.vanished is not None
 
     def recall_work(self, past: Sequence[Observation], tick_s: float) -> None:
         """Learn the work of a fleet's servers from the ticks before this process began, and decide nothing."""
@@ -219,9 +231,12 @@ class Governor:
                 self._govern_nodes(draft, stimulus)
             case inputs.Assessed():
                 self._govern_parameters(draft, stimulus)
-            case inputs.Replied(key, reply, reason, received_s):
-                governance = self._nodes if self._is_action_on_node(key) else self._trials
-                governance.replied(draft, key, reply, reason, received_s)
+            case inputs.Replied(key, reply, reason, received_s) if self._is_action_on_node(key):
+                self._nodes.replied(draft, key, reply, reason, received_s)
+            case inputs.Replied():
+                self._trials.replied(draft, stimulus)
+            case inputs.Unmeasured():
+                self._trials.advance_unmeasured(draft, stimulus)
             case inputs.ProgramEnded():
                 program_ended(draft, stimulus)
             case inputs.ServerProbed(node, readiness):
@@ -314,8 +329,8 @@ class Governor:
         assessment = assessed.assessment
         self._nodes.evidence.unhealthy_kpis = len(set(assessment.unhealthy()) - CHANGE_KPIS)
         self._trials.count(assessed, doubted=self.evidence_doubted)
-        self._follow_rollback(draft, assessed)
         self._trials.advance(draft, assessed)
+        self._follow_rollback(draft, assessed)
         self._operators.advance(draft)
         self._proposals.advance(draft, assessed)
         is_governing = self.state.phase is Phase.GOVERNING
@@ -371,9 +386,11 @@ class Governor:
         state = self.state
         if state.trial is not None:
             self._last_good_parameters = state.trial.previous
+        elif state.failed_rollback is not None:
+            return
         if state.phase is not Phase.SAFE_MODE or state.safe_mode_cause is not EventKind.ROLLBACK_FAILED:
             return
-        is_restored = assessed.parameters is not None and assessed.parameters.as_dict() == self._last_good_parameters
+        is_restored = assessed.parameters is not None and assessed.parameters == self._last_good_parameters
         if is_restored and self._settings.daemon and self.policy.safe_mode_auto_clear:
             draft.record(EventKind.SAFE_MODE_LEFT, reason="the last good parameters are back")
             self._nodes.restart()

@@ -71,6 +71,15 @@ class PlantLost(Stimulus):
 
 
 @dataclass(frozen=True, slots=True)
+class Unmeasured(Stimulus):
+    """No tick comes while values of a trial apply. `parameters` were read at `received_s`; None if that has failed."""
+
+    parameters: Parameters | None
+    received_s: float
+    is_connected: bool = True
+
+
+@dataclass(frozen=True, slots=True)
 class LedgerReplaced(Stimulus):
     """A ledger lacks blocks which were audited.
 
@@ -184,12 +193,16 @@ class Assessed(Stimulus):
 
 @dataclass(frozen=True, slots=True)
 class Replied(Stimulus):
-    """The plant's reply to an action, received at the controller's monotonic time `received_s`."""
+    """The plant's reply to an action, received at the controller's monotonic time `received_s`.
+
+    `around_step` has the plant's parameters just before and just after a step of a trial, if both could be read.
+    """
 
     key: str
     reply: Reply
     reason: str
     received_s: float
+    around_step: tuple[Parameters, Parameters] | None = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -25,6 +25,13 @@ class HttpSystem(SystemKind, ABC):
 
     essential_checks = ESSENTIAL_CHECKS
 
+    @property
+    def plant_name(self) -> str:
+        """Its address."""
+        from controller.runtime.endpoint import parse_endpoint
+
+        return parse_endpoint(self.config.plant.url or "").name
+
     def make_plant(self, options: PlantOptions) -> Plant:
         """Create its client; `ConfigInvalidError` if the address or the token file is invalid."""
         del options

@@ -84,7 +84,7 @@ class ClusterSystem(SystemKind):
         journal = surroundings.journal if is_daemon else None
         store = None
         if is_daemon or not self.is_virtual:  # a run has a simulated cluster of its own
-            store = AuditStore(surroundings.data_dir, self._plant_name(), journal)
+            store = AuditStore(surroundings.data_dir, self.plant_name, journal)
         audit = KeptAudit(store, self.config.ledger, is_daemon=is_daemon, is_simulated=self.is_virtual)
         findings = None
         if journal is not None:
@@ -104,10 +104,6 @@ class ClusterSystem(SystemKind):
 
         del surroundings
         return ClusterMonitor
-
-    def _plant_name(self) -> str:
-        """The name that the plant will have once it is connected."""
-        return self.config.plant.kind
 
 
 class EmbeddedCluster(ClusterSystem):
@@ -150,11 +146,6 @@ class HttpCluster(HttpSystem, ClusterSystem):
         from controller.cluster.follower import HttpClusterFollower
 
         return partial(HttpClusterFollower, self.config, surroundings)
-
-    def _plant_name(self) -> str:
-        from controller.runtime.endpoint import parse_endpoint
-
-        return parse_endpoint(self.config.plant.url or "").name
 
 
 class RecordedCluster(ClusterSystem):

@@ -19,7 +19,7 @@ from controller.loop.plant_time import PlantTime
 from controller.loop.programs import Programs
 from controller.runtime.clock import Clock
 from controller.runtime.leadership.plant_lease import PlantLease
-from controller.runtime.plant import Plant, PlantInfo
+from controller.runtime.plant import ParameterSetter, Plant, PlantInfo
 from controller.views.report.run_record import Recorded
 from metrics.assessment import PlantAssessor
 from metrics.errors import PlantError, PlantUnavailableError
@@ -27,7 +27,16 @@ from metrics.observation import Capability
 from state.action import RESTART
 from state.exit_codes import CheckResult, CheckStatus, PhaseResult
 from state.governor import Governor, GovernorSettings
-from state.governor_inputs import ConfigReloaded, Decision, PhaseEnded, PlantLost, Restarted, Started, Stimulus
+from state.governor_inputs import (
+    ConfigReloaded,
+    Decision,
+    PhaseEnded,
+    PlantLost,
+    Restarted,
+    Started,
+    Stimulus,
+    Unmeasured,
+)
 from state.journal.records import DurableState
 from state.machine.event import BEFORE_GOVERNING, Phase
 from state.nodes.evidence.workload import HISTORY_TICKS
@@ -100,6 +109,7 @@ class Controller:
         self._patience_s = math.inf
         self._last_tick_time = clock.monotonic_s()  # or that of the connection
         self._failed_attempts = 0
+        self._empty_observations = 0  # in a row
         self._next_attempt_time = -math.inf
         self._connection: Connection | None = None
         self._epoch_claim = EpochClaim(clock)
@@ -158,14 +168,46 @@ class Controller:
             return
         if self._connection is not None and self._epoch_claim.is_retry_due:
             self._claim_plant(self._connection)
-        for tick in self.loop.tick():
-            # Only a tick resets the waits, so that a plant which answers but does not tick is retried less and less.
-            self._failed_attempts = 0
-            self._last_tick_time = self._clock.monotonic_s()
-            yield tick
-            self._last_tick_time = self._clock.monotonic_s()  # the caller's work is no silence of the plant
+        loop = self.loop
+        try:
+            for tick in loop.tick():
+                # Only a tick resets the waits, so that a plant which answers without ticks is retried less and less.
+                self._failed_attempts = 0
+                self._empty_observations = -1
+                self._last_tick_time = self._clock.monotonic_s()
+                yield tick
+                self._last_tick_time = self._clock.monotonic_s()  # the caller's work is no silence of the plant
+        except PlantError:
+            self._note_empty_observation(loop)
+            raise
+        self._note_empty_observation(loop)
         if self.is_plant_silent:
             raise PlantUnavailableError(f"there were no new measurements for {self._patience_s:g} s")
+
+    def watch_trial(self, executor: ActionExecutor, decided: Callable[[DurableState, float], None]) -> None:
+        """Take a trial back without a connection, through the plant's parameters alone; errors as for `submit`."""
+        unmeasured = self._unmeasured(executor.plant, executor.clock)
+        stimuli: list[Stimulus] = [] if unmeasured is None else [unmeasured]
+        while stimuli:
+            decision = self.submit(stimuli.pop())
+            decided(self.governor.state, self.time.now_s)
+            stimuli += map(executor.carry_out, decision.actions)
+
+    def _note_empty_observation(self, loop: Loop) -> None:
+        """Let a trial go on without a tick. A single failed request after a pause of this process proves no silence."""
+        self._empty_observations += 1
+        if self._empty_observations > 1 and (unmeasured := self._unmeasured(loop.plant, loop.clock)) is not None:
+            loop.submit(unmeasured)
+
+    def _unmeasured(self, setter: ParameterSetter, clock: Clock) -> Unmeasured | None:
+        """The plant's parameters, if values of a trial apply and no tick has come for too long."""
+        if not self.governor.is_trial_unmeasured(clock.monotonic_s()):
+            return None
+        try:
+            parameters = setter.parameters()
+        except PlantError:
+            parameters = None
+        return Unmeasured(parameters, clock.monotonic_s(), is_connected=self.loop is not None)
 
     def submit(self, stimulus: Stimulus) -> Decision:
         """Let the governor decide, check the invariants, journal the decision, and carry it out.
@@ -208,7 +250,8 @@ class Controller:
     @property
     def is_plant_silent(self) -> bool:
         """Whether the connected plant has made no tick for too long."""
-        return self.loop is not None and self._clock.monotonic_s() - self._last_tick_time > self._patience_s
+        is_overdue = self._clock.monotonic_s() - self._last_tick_time > self._patience_s
+        return self.loop is not None and is_overdue and not self.governor.awaits_kpis
 
     def handle_silence(self, silence: PlantError) -> None:
         """Handle a missing answer: give up a plant that has been silent for too long, and plan the next attempt."""

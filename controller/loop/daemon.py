@@ -530,6 +530,8 @@ class Daemon(DaemonQueries):
             if self._runner is not None:
                 self._runner.loop.observe_only()
             return
+        if self._runner is None:
+            self.connection.watch_trial()
         runner = self._runner if self._runner is not None else self._connect()
         if runner is None:
             return

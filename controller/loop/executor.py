@@ -4,16 +4,17 @@ A refusal is an answer. No answer, or an unintelligible one, leaves the effect u
 again. Nodes that an operator has drained are not changed, which is not a failure. The idempotency key at the plant is
 the intent's key prefixed with the run's name, because keys of different runs must not be mistaken for repetitions.
 
-While another controller may be acting at the plant, nothing is sent.
+While another controller may be acting at the plant, nothing is sent but a step back in an outage, which replaces only
+IACE's own values.
 """
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import KW_ONLY, dataclass
+from dataclasses import KW_ONLY, dataclass, replace
 
 from controller.runtime.clock import Clock
 from controller.runtime.leadership.plant_lease import PlantHeldError, PlantLease
-from controller.runtime.plant import Plant
+from controller.runtime.plant import ParameterSetter, Plant
 from metrics.errors import (
     ActionBlockedError,
     NodeHeldError,
@@ -23,6 +24,7 @@ from metrics.errors import (
     UnsupportedError,
 )
 from metrics.observation import NodeId
+from metrics.parameters import Parameters
 from state.action import Action, ApplyParameters, IsolateNode, Reply, RestoreNode
 from state.governor_inputs import Replied
 
@@ -77,11 +79,14 @@ class ActionExecutor:
         Raises:
             PlantHeldError: another controller holds the plant, or has acted there under a higher epoch.
         """
-        doubt = None if self.lease is None else self.lease.in_doubt()
+        is_urgent = isinstance(action, ApplyParameters) and action.is_urgent
+        doubt = None if self.lease is None or is_urgent else self.lease.in_doubt()
         if doubt:
             return self._reply(action, Reply.UNKNOWN, f"not sent: {doubt}")
         try:
-            self._send(action, f"{self.run_id}/{action.key}", trial=trial)
+            if isinstance(action, ApplyParameters):
+                return self._apply(action, f"{self.run_id}/{action.key}", trial=trial)
+            self._send(action, f"{self.run_id}/{action.key}")
         except (PlantRefusedError, UnsupportedError, PlantUnavailableError) as error:
             return self._reply_after(action, error)
         return self._reply_after(action, None)
@@ -95,7 +100,7 @@ class ActionExecutor:
                 self.plant.keep_trial(key=f"{self._trial_key}/keep", epoch=self.epoch)
             self._trial_key = ""
 
-    def _send(self, action: Action, key: str, *, trial: bool) -> None:
+    def _send(self, action: IsolateNode | RestoreNode, key: str) -> None:
         match action:
             case IsolateNode(node=node, ttl_s=ttl_s, weight_share=float(share), is_precaution=is_precaution):
                 self.plant.reduce(node, share, key=key, epoch=self.epoch, ttl_s=ttl_s, is_precaution=is_precaution)
@@ -107,11 +112,16 @@ class ActionExecutor:
                 self.plant.isolate(action.node, key=key, epoch=self.epoch, ttl_s=action.ttl_s, reason=action.reason)
             case RestoreNode():
                 self.plant.restore(action.node, key=key, epoch=self.epoch)
-            case ApplyParameters():
-                self._trial_key = key if trial else ""
-                # The plant is read just before the write, so that a value which an operator has set meanwhile stays.
-                parameters = action.applied_to(self.plant.parameters()) if action.replaces else action.parameters
-                self.plant.apply(parameters, key=key, epoch=self.epoch, trial=trial)
+
+    def _apply(self, action: ApplyParameters, key: str, *, trial: bool) -> Replied:
+        """Write parameters. A step of a trial is read back at once, before anybody else is likely to change it."""
+        self._trial_key = key if trial else ""
+        before = write_parameters(self.plant, action, key=key, epoch=self.epoch, trial=trial)
+        replied = self._reply_after(action, None)
+        if trial and before is not None:
+            with suppress(PlantError):
+                return replace(replied, around_step=(before, self.plant.parameters()))
+        return replied
 
     def _end_batch(self, nodes: Iterable[NodeId]) -> Mapping[NodeId, PlantError]:
         try:
@@ -149,3 +159,23 @@ class ActionExecutor:
 
     def _reply(self, action: Action, reply: Reply, reason: str) -> Replied:
         return Replied(action.key, reply, reason, self.clock.monotonic_s())
+
+
+def write_parameters(
+    setter: ParameterSetter, action: ApplyParameters, *, key: str, epoch: int, trial: bool = False
+) -> Parameters | None:
+    """Carry out an action, and return the parameters before it; None if a forced one could not read them.
+
+    They are read just before the write, so that a value which an operator has set meanwhile stays.
+
+    Raises:
+        PlantError: the plant does not answer, or refuses.
+    """
+    try:
+        before = setter.parameters()
+    except PlantUnavailableError:
+        if not action.is_forced:
+            raise
+        before = None
+    setter.apply(action.parameters if before is None else action.applied_to(before), key=key, epoch=epoch, trial=trial)
+    return before

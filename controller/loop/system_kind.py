@@ -57,6 +57,11 @@ class SystemKind(SystemPolicies):
     no_daemon: ClassVar[str] = ""  # why a daemon cannot govern it; "" if it can
     no_verdict: ClassVar[str] = ""  # why a run stays undecided even if its phases pass; "" if it does not
 
+    @property
+    def plant_name(self) -> str:
+        """The name that a plant with parameters will have once it is connected."""
+        return self.config.plant.kind
+
     @abstractmethod
     def make_plant(self, options: PlantOptions) -> Plant:
         """Create the adapter that observes the system, and acts on it."""

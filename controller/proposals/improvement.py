@@ -6,7 +6,7 @@ Also derives what the present state contributes to the outcome, for the end of a
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from copy import deepcopy
+from copy import copy, deepcopy
 from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -165,6 +165,7 @@ def current_situation(
         environment=None if assessment is None else assessment.environment,
         contradiction=_contradiction(assessment, parameters),
         trust=state.trust,
+        healing=copy(state.healing),
         forecasts=() if assessment is None else assessment.limit_forecasts,
         under_way="a trial" if state.trial is not None else "an isolation" if state.intents else "",
         doubted=state.safe_mode_cause in DOUBTS,

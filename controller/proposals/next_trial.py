@@ -15,6 +15,7 @@ from metrics.haru.plant_model import Environment
 from metrics.parameters import Parameters
 from state.governor import healed_system
 from state.healing import Change
+from state.healing.silence import Bounds
 from state.healing.strategy import Outlook
 from state.journal.records import APPROVED_SEARCH, FORECAST, SEARCH
 from state.qecs.declarations import ClusterPolicy
@@ -116,5 +117,6 @@ def _next_step(trials: Sequence[TrialSummary], situation: Situation, parameters:
     """The parameters that the strategies of healing would try next."""
     searches = [trial for trial in trials if trial.direction in (SEARCH, APPROVED_SEARCH)]
     attempts = sum(parameters.as_dict() in (trial.before, trial.after) for trial in searches)
+    bounds = Bounds.in_force(situation.healing, situation.now_s)
     system = healed_system(healing_policy(situation.config), situation.config.gravity.critical)
-    return system.suggest(Outlook(parameters, situation.unhealthy, attempts, situation.environment))
+    return system.suggest(Outlook(parameters, situation.unhealthy, attempts, bounds, situation.environment))

@@ -1,4 +1,4 @@
-"""Defines the protocol to which every governed system is adapted, and its values.
+"""Defines the protocols to which every governed system is adapted, and their values.
 
 A plant states its capabilities. Unsupported calls raise `UnsupportedError`, as the protocol's own methods do, and the
 checks that need them are skipped with the reason. Every call has a total deadline and ends in an answer or in a
@@ -142,8 +142,8 @@ class PlantInfo:
         return max(unavailable_s, SILENT_TICKS * max(self.interval_s, self.observe_s()))
 
 
-class Plant(Protocol):
-    """A governed system. An adapter supports the methods that it overrides; the others raise `UnsupportedError`."""
+class KpiSource(Protocol):
+    """Where the measurements of a system come from. Every system has this."""
 
     @property
     def info(self) -> PlantInfo:
@@ -154,11 +154,6 @@ class Plant(Protocol):
         """Connect to the plant and read its capabilities."""
         del deadline_s
         raise UnsupportedError("connect")
-
-    def epoch_seen(self, deadline_s: float) -> int:
-        """The highest fencing epoch that the plant has seen so far, 0 if none; the controller's must be higher."""
-        del deadline_s
-        raise UnsupportedError("epoch_seen")
 
     def observe(self, deadline_s: float) -> Sequence[Observation]:
         """The ticks since the last call, oldest first; empty if there is no new one.
@@ -171,6 +166,45 @@ class Plant(Protocol):
     def next_tick_in_s(self) -> float:
         """The time until `observe` has a new tick; negative if it has one already, and infinite if that is unknown."""
         return math.inf
+
+    def past(self, span_s: float, deadline_s: float) -> Sequence[Observation]:
+        """The ticks of the last `span_s` seconds, oldest first; empty if the system does not store them."""
+        del span_s, deadline_s
+        return ()
+
+    def close(self) -> None:
+        """Close the connection; the plant is left as it is."""
+        ...
+
+
+class ParameterSetter(Protocol):
+    """Reads and sets the parameters of a system. A rollback needs nothing else."""
+
+    def epoch_seen(self, deadline_s: float) -> int:
+        """The highest fencing epoch that the plant has seen so far, 0 if none; the controller's must be higher."""
+        del deadline_s
+        raise UnsupportedError("epoch_seen")
+
+    def parameters(self) -> Parameters:
+        """The current parameters, read from the plant."""
+        raise UnsupportedError(Capability.PARAMETERS)
+
+    def apply(self, parameters: Parameters, *, key: str, epoch: int, trial: bool = False) -> None:
+        """Apply parameters; the same key again has no further effect.
+
+        With `trial` they apply until `keep_trial` or `apply` is called. A plant that supports trials restores the
+        previous ones if the controller's lease ends first.
+        """
+        del parameters, key, epoch, trial
+        raise UnsupportedError(Capability.PARAMETERS)
+
+    def keep_trial(self, *, key: str, epoch: int) -> None:
+        """Make the parameters on trial permanent; without a trial this has no effect."""
+        del key, epoch
+
+
+class NodeControl(Protocol):
+    """Takes the nodes or servers of a system out of service, and back."""
 
     def remember(self, isolated: frozenset[NodeId]) -> None:
         """Remember the nodes that the caller's journal holds isolated; called before each `observe`.
@@ -233,11 +267,6 @@ class Plant(Protocol):
         """The service settings stored in the system itself, as texts by their names in [services.NAME]."""
         return {}
 
-    def past(self, span_s: float, deadline_s: float) -> Sequence[Observation]:
-        """The ticks of the last `span_s` seconds, oldest first; empty if the system does not store them."""
-        del span_s, deadline_s
-        return ()
-
     def isolated(self) -> frozenset[NodeId]:
         """The nodes that the plant itself holds isolated, read now."""
         raise UnsupportedError(Capability.ISOLATE)
@@ -269,22 +298,9 @@ class Plant(Protocol):
         del node, key, epoch
         raise UnsupportedError(Capability.ISOLATE)
 
-    def parameters(self) -> Parameters:
-        """The current parameters, read from the plant."""
-        raise UnsupportedError(Capability.PARAMETERS)
 
-    def apply(self, parameters: Parameters, *, key: str, epoch: int, trial: bool = False) -> None:
-        """Apply parameters; the same key again has no further effect.
-
-        With `trial` they apply until `keep_trial` or `apply` is called. A plant that supports trials restores the
-        previous ones if the controller's lease ends first.
-        """
-        del parameters, key, epoch, trial
-        raise UnsupportedError(Capability.PARAMETERS)
-
-    def keep_trial(self, *, key: str, epoch: int) -> None:
-        """Make the parameters on trial permanent; without a trial this has no effect."""
-        del key, epoch
+class FaultInjector(Protocol):
+    """Starts and ends the faults of a test."""
 
     def inject(self, fault: Mapping[str, object], *, key: str, epoch: int) -> None:
         """Start a fault; `fault` is the JSON form that the plant's scenario files use."""
@@ -295,6 +311,10 @@ class Plant(Protocol):
         """End a fault."""
         del fault_id, key, epoch
         raise UnsupportedError(Capability.FAULTS)
+
+
+class Ledger(Protocol):
+    """Reads the ledger of a QECS cluster, and sends transactions to it."""
 
     def ledger(self) -> LedgerState:
         """Tip, supply and each node's tip, read now."""
@@ -328,6 +348,6 @@ class Plant(Protocol):
         del account
         raise UnsupportedError(Capability.LEDGER)
 
-    def close(self) -> None:
-        """Close the connection; the plant is left as it is."""
-        ...
+
+class Plant(KpiSource, ParameterSetter, NodeControl, FaultInjector, Ledger, Protocol):
+    """A governed system. An adapter supports the methods that it overrides; the others raise `UnsupportedError`."""

@@ -268,7 +268,7 @@ class ParameterChecks:
                 self._start(event)
             case EventKind.TRIAL_STEERED:
                 self._step(data, by_model=not self._is_search)
-            case EventKind.ROLLBACK_INTENDED:
+            case EventKind.ROLLBACK_INTENDED | EventKind.ROLLBACK_REPEATED:
                 self._notice_restart()
                 # A restarted plant has values that the controller cannot tell from a person's, so it keeps them.
                 if data.get("restores_others") and self._good is None:

@@ -171,6 +171,7 @@ INTENTS = {
     EventKind.TRIAL_STARTED: "apply",
     EventKind.TRIAL_STEERED: "apply",
     EventKind.ROLLBACK_INTENDED: "rollback",
+    EventKind.ROLLBACK_REPEATED: "rollback",
 }
 
 

@@ -11,7 +11,7 @@ from typing import Self
 
 from metrics.parameters import Parameters
 from state.action import Refusal, Reply
-from state.governor_inputs import Assessed, Draft
+from state.governor_inputs import Assessed, Draft, Replied, Unmeasured
 from state.healing.declarations import Limits, Role, Tunable
 from state.nodes.guards.guards import Guard
 from state.nodes.isolation import Mode
@@ -119,11 +119,19 @@ class Trials:
     def count(self, tick: Assessed, *, doubted: bool = False) -> None:
         """Add the tick's KPIs; `doubted` ones are unknown."""
 
-    def replied(self, draft: Draft, key: str, reply: Reply, reason: str, received_s: float) -> None:
+    def replied(self, draft: Draft, replied: Replied) -> None:
         """Handle the system's reply to a change of parameters."""
 
     def advance(self, draft: Draft, tick: Assessed) -> None:
         """Advance the open trial by one tick."""
+
+    def is_silent(self, received_s: float) -> bool:
+        """Whether no tick has come for too long, at this time of the controller's monotonic clock."""
+        del received_s
+        return False
+
+    def advance_unmeasured(self, draft: Draft, unmeasured: Unmeasured) -> None:
+        """Take the open trial back, or repeat a failed rollback, although no tick comes."""
 
     def start(self, draft: Draft, tick: Assessed, forbidden_by: Guard | None) -> None:
         """Begin the trial that the first strategy proposes, if no guard forbids it."""

@@ -1,7 +1,7 @@
 """Declares what healing aims at and what it may change: KPIs with their limits, and parameters with their ranges."""
 
 import math
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from enum import Enum, auto
 from functools import cached_property
@@ -18,6 +18,9 @@ LOSS_MAX = 100.0
 # An owner's KPI that misses its limit by this share of it adds so much to the violation.
 MISS_SHARE, MISS_VIOLATION = 0.25, 0.05
 MARGIN_SHARE = 0.2  # of such a miss
+# A limit of 0 says nothing about the scale of its KPI. A share then misses it by 1 %, and a count may be in thousands.
+ZERO_LIMIT_UNIT = 0.01
+ZERO_LIMIT_LOSS_MAX = 2000.0
 STEP_FACTOR = 1.5
 LOGARITHMIC_RATIO = 4.0  # between the ends of a range, from which a parameter moves by factors
 RANGE_STEPS_MIN, RANGE_STEPS_MAX = 8.0, 12.0
@@ -34,6 +37,7 @@ class Target:
         margin: healing aims so far inside the limit, so that noise does not break it.
         weight: of its excess in the *violation*, the sum over all KPIs.
         smoothing_ticks: the length of the moving average that is published.
+        label: its name for people, if that is another one.
     """
 
     name: str
@@ -45,17 +49,19 @@ class Target:
     weight: float = 1.0
     loss_max: float = LOSS_MAX
     smoothing_ticks: int = 1
+    label: str = ""
 
     @classmethod
     def declared(cls, name: str, limit: Limit) -> Self:
         """An owner's KPI, of which only the limit is known."""
         sign = 1.0 if limit.side is Side.AT_MOST else -1.0
-        unit = MISS_SHARE * abs(limit.healthy) or 1.0
+        unit = MISS_SHARE * abs(limit.healthy or limit.critical or 0.0) or ZERO_LIMIT_UNIT
         if limit.side is Side.AT_LEAST and 0.0 < limit.healthy < 1.0:  # probably a share, which cannot exceed 1
             unit = min(unit, 1.0 - limit.healthy)
         weight = MISS_VIOLATION / unit
         ideal = limit.healthy - sign * unit
-        return cls(name, limit.healthy, sign, ideal, unit, MARGIN_SHARE * unit, weight, LOSS_MAX / weight)
+        loss_max = LOSS_MAX / weight if limit.healthy else max(LOSS_MAX / weight, ZERO_LIMIT_LOSS_MAX)
+        return cls(name, limit.healthy, sign, ideal, unit, MARGIN_SHARE * unit, weight, loss_max)
 
     def excess(self, values: float | Floats, margin: float = 0.0) -> Floats:
         """What values add to the violation; 0 within the limit, and within a further `margin`."""
@@ -115,6 +121,10 @@ class Limits:
     def is_only_slow(self, kpis: Sequence[str]) -> bool:
         """Whether these KPIs are the slow one alone."""
         return self.slow is not None and list(kpis) == [self.slow.name]
+
+    def labels(self, kpis: Iterable[str]) -> str:
+        """The names of judged KPIs as operators know them."""
+        return ", ".join(self.judged[name].label or name for name in kpis)
 
     def broken(self, assessment: Assessment) -> tuple[str, ...]:
         """The KPIs of the violation that are persistently outside their limits."""

@@ -3,17 +3,18 @@
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 
-from metrics.kpi import labels
 from metrics.parameters import Parameters
 from state.action import RESTART, Refusal, Reply
-from state.governor_inputs import Assessed, Draft, known
-from state.healing import Change, Trials, other_writers
+from state.governor_inputs import Assessed, Draft, Replied, Unmeasured, known
+from state.healing import Change, Trials, other_writers, silence
+from state.healing.failed_rollback import RollbackRepeater
 from state.healing.runner import TrialRunner
 from state.healing.strategies.restore import WORSE
 from state.healing.strategy import Need, Situation
 from state.healing.system import HealedSystem
 from state.healing.trial import IN_FORCE, UNDECIDED, OpenTrial
-from state.journal.records import RollbackFault
+from state.healing.writes import Moment
+from state.journal.records import SUBMITTED, RollbackFault, Trial
 from state.machine.event import EventKind
 from state.nodes.actions.verification import REPLY_EVENTS
 from state.nodes.guards.guards import Guard
@@ -30,7 +31,9 @@ class TrialGovernance(Trials):
         self._dry_run = dry_run
         self._runner: TrialRunner | None = None  # of the latest trial
         self._present: Parameters | None = None  # the parameters that the system has last shown
-        self._is_searching = False  # the open trial is one of the search
+        self._trial: Trial | None = None  # that has set them
+        self._cadence = silence.Cadence()
+        self._repeater = RollbackRepeater()
         self._idle_ticks = 0
         self._observation_count = 0  # since the system was reached
 
@@ -40,32 +43,55 @@ class TrialGovernance(Trials):
         self._present = tick.parameters
         if self._runner is not None:
             self._runner.show(tick.parameters)
-        self._system.count(tick, doubted=doubted, is_searching=self._is_searching)
+        self._cadence.note_tick(tick.assessment.received_s)
+        self._system.count(tick, doubted=doubted, trial=self._trial)
 
     def note_refusals(self, refusals: Iterable[Refusal]) -> None:
         """Note which other actions were refused in this tick, because those that only wait come before healing."""
         self._system.note_refusals(refusals)
 
-    def replied(self, draft: Draft, key: str, reply: Reply, reason: str, received_s: float) -> None:
+    def replied(self, draft: Draft, replied: Replied) -> None:
         """Handle the system's reply to a change of parameters."""
-        draft.record(REPLY_EVENTS[reply], key=key, **known(reason=reason or None))
+        draft.record(REPLY_EVENTS[replied.reply], key=replied.key, **known(reason=replied.reason or None))
         with self._open_trial(draft) as runner:
             if runner is not None:
-                runner.replied(draft, key, reply, reason, received_s)
+                runner.replied(draft, replied)
+            is_rollback = runner is None or runner.trial.stage not in UNDECIDED
+        if replied.reply is Reply.APPLIED and is_rollback:
+            self._repeater.note_acceptance()
 
     def advance(self, draft: Draft, tick: Assessed) -> None:
         """Advance the open trial by one tick."""
         with self._open_trial(draft) as runner:
-            self._is_searching = runner is not None and runner.trial.journaled.is_search
+            self._trial = None if runner is None else runner.trial.journaled
             self._compare_with_before(draft, runner)
             if kpis := self._system.measurements.kpis:
                 self._system.delay.count(float(self._policy.limits.violation(kpis)), on_trial=runner is not None)
+            if not self._dry_run:
+                silence.review(draft, tick, self._system.measurements.known)
             if runner is None and not self._dry_run:
                 other_writers.note_reset(draft, self._policy, self._present or {})
+                self._repeater.advance(draft, self._present, tick.assessment.received_s)
             # The first observation may be older than the controller's requests: a stalled system has nothing newer.
             if runner is not None and self._observation_count > 1:
-                runner.advance(draft, tick)
+                runner.advance(draft, tick, self._cadence.tick_s)
                 self._report_failures(draft, tick, runner)
+
+    def is_silent(self, received_s: float) -> bool:
+        """Whether no tick has come for too long, at this time of the controller's monotonic clock."""
+        return self._cadence.is_silent(received_s)
+
+    def advance_unmeasured(self, draft: Draft, unmeasured: Unmeasured) -> None:
+        """Take the open trial back, or repeat a failed rollback, although no tick comes."""
+        self._present = unmeasured.parameters
+        with self._open_trial(draft) as runner:
+            if runner is None:
+                self._repeater.advance(draft, unmeasured.parameters, unmeasured.received_s)
+                return
+            runner.show(unmeasured.parameters)
+            # The system's time stands still without ticks, so the controller's clock continues it.
+            moment = Moment(draft.now_s + self._cadence.silent_s(unmeasured.received_s), unmeasured.received_s)
+            runner.advance_unmeasured(draft, moment, is_connected=unmeasured.is_connected)
 
     def start(self, draft: Draft, tick: Assessed, forbidden_by: Guard | None) -> None:
         """Begin the trial that the first strategy proposes, if no guard forbids it."""
@@ -107,6 +133,11 @@ class TrialGovernance(Trials):
         refusal = system.forbid(draft.state, tick, forbidden_by, need)
         if refusal is None and not strategy.is_by_model and system.delay.bound_ticks is None:
             refusal = system.before.awaited_response(draft.state, draft.now_s, proposal)
+        if refusal is None and tick.parameters is not None and change.direction != SUBMITTED:
+            # A person has approved these values, but IACE has chosen them.
+            bounds = silence.Bounds.in_force(draft.state.healing, draft.now_s)
+            if not bounds.including(tick.parameters).allow(change.parameters):
+                refusal = Refusal("heal", "beyond_bound", proposal, 1.0, 0.0, draft.now_s)
         if refusal is not None:
             draft.refuse(refusal)
         elif tick.parameters is not None:
@@ -141,6 +172,7 @@ class TrialGovernance(Trials):
     def reconcile(self, draft: Draft, now_received_s: float, cause: str = RESTART) -> None:
         """After a restart, or another `cause`, roll an open trial back to the last good values."""
         self._observation_count = 0
+        self._cadence.restart(now_received_s)
         self._system.search.restart()
         with self._open_trial(draft) as runner:
             if runner is not None:
@@ -180,16 +212,18 @@ class TrialGovernance(Trials):
         self._idle_ticks = self._idle_ticks + 1 if broken else 0
         if self._idle_ticks >= IDLE_FACTOR * self._policy.measure_ticks:
             self._idle_ticks = 0
-            reason = f"IACE holds its best setting, with {labels(broken)} outside limits"
+            reason = f"IACE holds its best setting, with {self._policy.limits.labels(broken)} outside limits"
             is_budgeted = not (system.has_model or system.search.evidence.is_for_slow_kpi)
             if is_budgeted and system.before.credit(draft.state) < 0.0:
                 reason += ", because further experiments could cost more than they are likely to gain"
+            if any(silence.Bounds.in_force(draft.state.healing, draft.now_s)):
+                reason += "; it avoids the values after which KPIs have vanished"
             self._report_exhaustion(draft, tick, reason)
 
     def _has_recovered(self) -> bool:
         """Whether the limits have held in every tick of a whole window."""
         measured = self._system.measurements.recent.measure(self._policy.measure_ticks)
-        return measured is not None and measured["violation"] == 0.0
+        return measured is not None and measured["violation"] == 0.0 and not self._system.measurements.unverified
 
     def _begin_trial(self, draft: Draft, tick: Assessed, change: Change, need: Need) -> None:
         """Journal the start of a trial and apply its first step, unless its baseline is still being measured."""
@@ -200,7 +234,7 @@ class TrialGovernance(Trials):
         baseline = measurements.recent.measure(ticks)
         # The KPIs may be averages, so after a rollback they still contain the effect of the failed trial.
         is_baseline_distorted = measurements.fading_ticks > 0 and strategy.rests_on_baseline
-        if baseline is None or tick.parameters is None or is_baseline_distorted:
+        if baseline is None or measurements.unknown or tick.parameters is None or is_baseline_distorted:
             if need.subject:
                 measured_ticks = max(0, min(len(measurements.recent), ticks - measurements.fading_ticks))
                 draft.refuse(Refusal("heal", "baseline", need.subject, measured_ticks, ticks, draft.now_s))
@@ -222,10 +256,12 @@ class TrialGovernance(Trials):
             tokens=policy.tokens(state.trial_tokens, draft.now_s - state.trial_tokens_at_s) - 1.0,
             healing=system.before.at_start(state, draft.now_s),
             **known(proposal=need.proposal),
+            **draft.on_clock(sent=0),
         )
         trial = OpenTrial(state.open_trial(), system.before.own_fall())
         system.delay.note_trial(baseline["violation"])
-        self._is_searching = trial.journaled.is_search
+        self._trial = trial.journaled
+        self._repeater = RollbackRepeater()
         self._idle_ticks = 0
         self._runner = TrialRunner(system, trial, state.healing)
         self._runner.begin(draft)

@@ -89,6 +89,8 @@ class PendingWrites:
     def note_read_back(self) -> None:
         """Note that a step has shown, which tells whether the system is late."""
         self._was_late = self.has_lagged
+        if not self.has_lagged:
+            self._writes.clear()  # it may have been rounded to nothing
 
     def note_wait(self, key: str) -> None:
         """Note that a write has had the time to show on a prompt system; the system is late if it is still due."""

@@ -1,25 +1,32 @@
 """Takes one trial through its stages: journal a step, apply it, read it back, measure, and keep or roll back.
 
 The values from before the trial are journaled first, and so is every further step. A trial ends once its latest step
-has settled and has been measured. After a crash it cannot be judged, so it is rolled back. The rules are the same for
-every strategy, and for the values of a person.
+has settled and has been measured. After a crash it cannot be judged, so it is rolled back. These rules are the same for
+every strategy, and for the values of a person:
+
+1. A trial has a deadline on the controller's clock, and its rollback needs neither a tick nor a KPI.
+2. A step after which KPIs vanish is taken back; see `silence.py`.
+3. What first shows after a step is IACE's own, and no other value is ever undone; see `writes.py`.
+4. No values are kept that break a limit which held without them.
+5. No values are kept while a KPI that was known before is unknown, and none are verified while any is.
 
 Source: docs/reference/model.md section 6.
 """
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 
 from metrics.parameters import Parameters
-from state.action import RELOAD, ApplyParameters, Reply
-from state.governor_inputs import EVIDENCE_MAX_S, Assessed, Draft, known
-from state.healing import other_writers
+from state.action import RELOAD, RESTART, ApplyParameters, Reply
+from state.governor_inputs import EVIDENCE_MAX_S, Assessed, Draft, Replied, known
+from state.healing import other_writers, silence
 from state.healing.measurement import WINDOWS_MAX
-from state.healing.strategy import Situation, Step
+from state.healing.silence import Bounds
+from state.healing.strategy import Situation
 from state.healing.system import Ending, HealedSystem
 from state.healing.trial import IN_FORCE, UNDECIDED, OpenTrial, Stage
-from state.healing.verdict import judge
+from state.healing.verdict import Claim, has_held, judge
 from state.healing.window import BLIND_FACTOR, Comparison, Effect, Figures
-from state.healing.writes import REPEATS_MAX, Writes
+from state.healing.writes import REPEATS_MAX, Moment, Writes
 from state.journal.records import HealingRecord, RollbackFault
 from state.machine.event import EventKind
 
@@ -27,6 +34,8 @@ ABORT_TICKS = 5  # in a row with a clearly higher violation, which end a trial e
 ABORT_RISE = 0.03  # rise of the violation that ends a trial early
 FADING_FACTOR = 2  # wait for the effect of a trial to fade, as a multiple of the settling time
 REPLACED_TICKS = 2  # consecutive ticks with other values than those on trial, which others must have set
+DEADLINE_TICKS = 3600  # of at least a second; a search on a late system with many parameters needs half of that
+RETURN_WAIT_S = 30.0  # for the KPIs after a step back, besides the system's delay; a restart may take so long
 REPLACED = "other parameters were set during the trial; they are kept"
 OVERTAKEN = "somebody else has set parameters, which a pending write of IACE would replace; they are written again"
 BLIND = "the KPIs were unknown for too long"
@@ -47,35 +56,36 @@ class TrialRunner:
         """Apply the first step, which is journaled already."""
         self.writes.shown = self.trial.journaled.previous
         self.writes.pending.observe(self.writes.shown, draft.now_s)
+        self._note_step(draft, self.trial.previous, self.trial.proposed)
         self.writes.send_step(draft)
 
     def show(self, parameters: Parameters | None) -> None:
         """Take in the system's parameters; further ones may have been declared since the trial began."""
         self.writes.shown = {} if parameters is None else parameters.only(self.trial.journaled.previous).as_dict()
 
-    def replied(self, draft: Draft, key: str, reply: Reply, reason: str, received_s: float) -> None:
+    def replied(self, draft: Draft, replied: Replied) -> None:
         """Handle the system's reply to a write. A refused rollback is verified like any other, by the values."""
-        self.writes.note_reply(key, reply, received_s)
-        if reply is Reply.REFUSED and self.trial.stage in UNDECIDED:
-            self._handle_failed_step(draft, f"the system refused the change: {reason}")
+        self.writes.note_reply(replied)
+        if replied.reply is Reply.REFUSED and self.trial.stage in UNDECIDED:
+            self._handle_failed_step(draft, f"the system refused the change: {replied.reason}")
 
-    def advance(self, draft: Draft, tick: Assessed) -> None:
-        """Verify the latest write, end the trial for something more urgent, or measure it."""
-        trial, writes = self.trial, self.writes
+    def advance(self, draft: Draft, tick: Assessed, tick_s: float) -> None:
+        """Verify the latest write, end the trial for something more urgent, or measure it; ticks last `tick_s`."""
+        trial = self.trial
+        moment = Moment(draft.now_s, tick.assessment.received_s)
         trial.all_ticks += 1
-        writes.observe(tick, draft.now_s)
-        if overtaken := writes.overtaken_values():
-            self._restore_overtaken(draft, overtaken)
-        elif trial.stage is Stage.ROLLING_BACK:
-            self._verify_rollback(draft, tick)
-        elif trial.stage is Stage.APPLYING:
-            self._verify_step(draft, tick)
-        elif writes.shown and trial.proposed != writes.shown:
-            # An operator has set other values. The trial cannot be judged, and a rollback must not overwrite them.
-            trial.replaced_ticks += 1
-            if trial.replaced_ticks >= REPLACED_TICKS:
-                self._keep(draft, REPLACED, interrupted=True, replaced=True)
-        elif (disturbance := self._system.disturbance(tick)) is None:
+        trial.deadline_s = trial.deadline_s or moment.received_s + DEADLINE_TICKS * max(tick_s, 1.0)
+        is_steady = self._follow_writes(draft, moment)
+        if vanished := self._measurements.vanished:
+            self._leave_silence(draft, moment, vanished)
+        elif draft.state.healing is None or draft.state.healing.vanished is None:
+            trial.stepped_back_s = None
+            self.writes.is_urgent = False
+        if moment.received_s >= trial.deadline_s:
+            self.interrupt(draft, "its time limit has passed")
+        if not is_steady or trial.stage not in IN_FORCE or self.writes.is_urgent:
+            return
+        if (disturbance := self._system.disturbance(tick)) is None:
             self._measure(draft, tick)
         elif disturbance.ending is Ending.KEEP:
             self._keep(draft, disturbance.reason, interrupted=True)
@@ -83,6 +93,91 @@ class TrialRunner:
             self.roll_back(draft, disturbance.reason)
         elif disturbance.ending is Ending.INTERRUPT:
             self.interrupt(draft, disturbance.reason)
+
+    def advance_unmeasured(self, draft: Draft, moment: Moment, *, is_connected: bool) -> None:
+        """Go on although no tick comes, so that all KPIs have vanished."""
+        if self.writes.is_sent:
+            self._follow_writes(draft, moment)
+            self._leave_silence(draft, moment, self._measurements.judged)
+        else:  # a new process has not reached the system's KPIs yet
+            self.reconcile(draft, moment.received_s, RESTART)
+        if not is_connected:
+            self.roll_back(draft, BLIND, RollbackFault.PLANT)
+
+    def _follow_writes(self, draft: Draft, moment: Moment) -> bool:
+        """Verify the latest write, and look for values of others; returns whether the latest step simply applies."""
+        trial, writes = self.trial, self.writes
+        writes.observe(moment)
+        if trial.stage in IN_FORCE and trial.proposed != writes.shown and writes.nears_request:
+            self._follow_altered_step(draft)
+        elif overtaken := writes.overtaken_values():
+            self._restore_overtaken(draft, overtaken)
+        elif trial.stage is Stage.ROLLING_BACK:
+            self._verify_rollback(draft, moment)
+        elif trial.stage is Stage.APPLYING:
+            self._verify_step(draft, moment)
+        elif writes.is_changed_by_others:
+            self._count_replaced_tick(draft)
+        else:
+            # On a late system an altered step may really be somebody else's, which only the end of the write shows.
+            return trial.journaled.requested is None or not writes.pending.may_land
+        return False
+
+    def _count_replaced_tick(self, draft: Draft) -> None:
+        """End a trial whose values an operator has replaced: it cannot be judged, and they must not be overwritten."""
+        self.trial.replaced_ticks += 1
+        if self.trial.replaced_ticks >= REPLACED_TICKS:
+            self._keep(draft, REPLACED, interrupted=True, replaced=True)
+
+    def _follow_altered_step(self, draft: Draft) -> None:
+        """Handle values that have moved on from an altered step towards those that IACE has written."""
+        trial, shown = self.trial, self.writes.shown
+        has_arrived = shown == trial.journaled.requested
+        if has_arrived and self.writes.pending.is_late and trial.readings == 1:
+            # The write has only landed now, so the values before it were somebody else's.
+            values = {name: value for name, value in trial.proposed.items() if value != shown[name]}
+            self._restore_overtaken(draft, values)
+        elif has_arrived or trial.ticks <= self._policy.settle_ticks:
+            self._note_applied(draft)
+        else:
+            self._count_replaced_tick(draft)
+
+    def _leave_silence(self, draft: Draft, moment: Moment, kpis: Sequence[str]) -> None:
+        """Take back the step after which these KPIs have vanished, and the whole trial if they do not return."""
+        trial, record = self.trial, draft.state.healing
+        if trial.stage not in UNDECIDED or self.strategy.is_final or self.writes.is_changed_by_others:
+            return
+        self.writes.is_urgent = True
+        reason = f"{self._policy.limits.labels(kpis) or 'the KPIs'} vanished"
+        delay_ticks = self._system.delay.ticks(record)
+        is_prompt = delay_ticks <= self._policy.settle_ticks
+        if trial.stepped_back_s is not None:
+            if moment.now_s - trial.stepped_back_s >= RETURN_WAIT_S:
+                self.roll_back(draft, f"{reason}, and did not return after a step back", RollbackFault.PLANT)
+            return
+        # On a late system the cause is probably the latest step away from the owner's values, whatever has followed.
+        latest = (trial.left, trial.proposed)
+        safe, fatal = latest if is_prompt or trial.outward_step is None else trial.outward_step
+        if record is not None:
+            usual = self._system.tuning(draft.state, trial.proposed).usual
+            silence.note_vanished(draft, trial.journaled.number, kpis, Bounds.of_step(usual, safe, fatal))
+        for strategy in self._system.strategies:
+            strategy.note_refusal(fatal)
+        trial.silencing.add(fatal)
+        is_latest = (safe, fatal) == trial.outward_step == latest or (is_prompt and safe != fatal)
+        if is_latest and safe != trial.previous and safe not in trial.silencing and not trial.ending:
+            trial.stepped_back_s = moment.now_s
+            self._take_step(draft, safe, reason)
+        else:
+            self.roll_back(draft, reason, RollbackFault.VALUES)
+
+    def _note_step(self, draft: Draft, old: Parameters, new: Parameters) -> None:
+        """Remember where a step has come from, in case the KPIs vanish."""
+        usual = self._system.tuning(draft.state, new).usual
+        self.trial.left = old
+        self.trial.readings = 0
+        if any(Bounds.of_step(usual, old, new)):
+            self.trial.outward_step = (old, new)
 
     def roll_back(
         self,
@@ -126,14 +221,15 @@ class TrialRunner:
         shown = self.writes.shown
         self.writes = writes = Writes(self._policy, trial, draft.state.healing)
         writes.shown = shown
+        writes.is_urgent = draft.state.healing is not None and draft.state.healing.vanished is not None
         writes.note_restart()
         is_undecided = trial.stage in UNDECIDED
         if is_undecided and cause == RELOAD and self._policy.enabled and self.strategy.is_early:
-            writes.replies.add(journaled.key, now_received_s)
+            writes.expect(journaled.key, now_received_s)
             return
         if is_undecided and self.strategy.is_final:
             draft.act(ApplyParameters(journaled.key, trial.proposed, (journaled.previous,)))
-            writes.replies.add(journaled.key, now_received_s)
+            writes.expect(journaled.key, now_received_s)
             return
         # If the controller died right after it sent a step, that request may still arrive after the rollback.
         writes.repeats_left = 0 if journaled.applied else REPEATS_MAX
@@ -141,7 +237,7 @@ class TrialRunner:
             self.roll_back(draft, f"{cause} during the trial")
         else:
             writes.send_rollback(draft)
-        writes.replies.add(str(journaled.rollback_key), now_received_s)
+        writes.expect(str(journaled.rollback_key), now_received_s)
 
     @property
     def is_rollback_worse(self) -> bool:
@@ -154,34 +250,51 @@ class TrialRunner:
         values = {"from": trial.proposed.as_dict(), "to": parameters.as_dict()}
         learned = known(healing=self.strategy.findings(trial) or None)
         key = f"apply-{draft.state.actions + 1}"
-        trial.record(draft, EventKind.TRIAL_STEERED, key=key, reason=reason, **values, **learned)
+        self._note_step(draft, trial.proposed, parameters)
+        trial.record(
+            draft, EventKind.TRIAL_STEERED, key=key, reason=reason, **values, **learned, **draft.on_clock(sent=0)
+        )
         trial.steps += 1
         self.writes.send_step(draft)
 
-    def _verify_step(self, draft: Draft, tick: Assessed) -> None:
+    def _verify_step(self, draft: Draft, moment: Moment) -> None:
         """Start measuring once the system shows the latest step, or handle a step that does not show in time."""
         trial, writes = self.trial, self.writes
-        confirmed = writes.read_back(trial.journaled.key, trial.journaled.proposed, tick, draft.now_s)
-        if confirmed and not writes.pending.may_land:
+        confirmed = writes.read_back(trial.journaled.key, trial.journaled.proposed, moment)
+        is_rounded_away = confirmed is False and writes.alters and trial.last_shown == writes.shown
+        if (confirmed and not writes.pending.may_land) or writes.shows_altered_step or is_rounded_away:
             self._note_applied(draft)
         elif confirmed is False and writes.is_changed_by_others:
             self._keep(draft, REPLACED, interrupted=True, replaced=True)
         elif confirmed is False:
-            writes.note_unseen_step()
             self._handle_failed_step(draft, f"the change was not seen within {writes.pending.waited_s:g} s")
 
     def _note_applied(self, draft: Draft) -> None:
-        """Journal that the system shows the latest step."""
-        trial = self.trial
-        trial.record(draft, EventKind.TRIAL_APPLIED, **known(late=self.writes.pending.has_lagged or None))
-        self.writes.pending.note_read_back()
+        """Journal that the system shows the latest step, and what it has made of it."""
+        trial, writes = self.trial, self.writes
+        written = trial.proposed
+        altered = {name: value for name, value in writes.shown.items() if value != written[name]}
+        shown = known(shown=dict(writes.shown) if altered else None, late=writes.pending.has_lagged or None)
+        trial.record(draft, EventKind.TRIAL_APPLIED, **shown)
+        writes.note_read_back(is_altered=bool(altered))
+        trial.readings += 1
         trial.ticks = 0
-        trial.last_shown = trial.proposed
         self._measurements.settled.clear()
+        if trial.outward_step == (trial.left, written):
+            trial.outward_step = (trial.left, trial.proposed)
+        if objection := self._policy.objection(written, self._moved_from_usual(draft, altered)):
+            self._handle_failed_step(draft, f"the system has altered the step: {objection}")
+            return
+        trial.last_shown = trial.proposed
         if self.strategy.is_final:  # `BeforeHealing` watches what follows
             self._keep(draft, "the usual values are back", interrupted=True)
         elif trial.ending:
             self.interrupt(draft, trial.ending)
+
+    def _moved_from_usual(self, draft: Draft, values: Mapping[str, float]) -> dict[str, float]:
+        """Those of the values that are not the owner's."""
+        usual = self._system.tuning(draft.state, self.trial.proposed).usual
+        return {name: value for name, value in values.items() if value != usual[name]}
 
     def _handle_failed_step(self, draft: Draft, reason: str) -> None:
         """End the trial at its previous step, which is better than the values before it; without one, roll it back."""
@@ -211,12 +324,12 @@ class TrialRunner:
         )
         self.writes.send_rollback(draft)
 
-    def _verify_rollback(self, draft: Draft, tick: Assessed) -> None:
+    def _verify_rollback(self, draft: Draft, moment: Moment) -> None:
         """Close the trial once the system shows the last good values, or report that the rollback has failed."""
         writes, pending = self.writes, self.writes.pending
-        rollback = writes.rollback
+        rollback = writes.rollback(draft)
         expected = rollback.applied_to(Parameters.of(writes.shown or rollback.parameters))
-        confirmed = writes.read_back(rollback.key, expected.as_dict(), tick, draft.now_s)
+        confirmed = writes.read_back(rollback.key, expected.as_dict(), moment)
         if confirmed and writes.repeats_left:
             # The right values prove nothing yet: only an accepted request makes the system refuse the old epoch.
             writes.repeats_left -= 1
@@ -264,19 +377,21 @@ class TrialRunner:
         trial = self.trial
         situation = Situation(draft.state, tick, trial.proposed, self._system.need(tick))
         step = self.strategy.next_step(trial, situation)
-        if step is not None:
-            self._follow(draft, step)
+        if step is not None and step.parameters is None:
+            self.roll_back(draft, step.reason, RollbackFault.VALUES)
+        elif step is not None and step.parameters is not None and self._may_set(draft, step.parameters):
+            self._take_step(draft, step.parameters, step.reason)
         elif self._gives_way and self._system.has_remedy(situation):
             self.interrupt(draft, "a broken limit comes first")
         else:
+            trial.may_explore &= step is None
             return False
         return True
 
-    def _follow(self, draft: Draft, step: Step) -> None:
-        if step.parameters is None:
-            self.roll_back(draft, step.reason, RollbackFault.VALUES)
-        else:
-            self._take_step(draft, step.parameters, step.reason)
+    def _may_set(self, draft: Draft, setting: Parameters) -> bool:
+        """Whether a step avoids the values after which KPIs have vanished."""
+        bounds = Bounds.in_force(draft.state.healing, draft.now_s).including(self.trial.previous)
+        return bounds.allow(setting) and setting not in self.trial.silencing
 
     @property
     def _gives_way(self) -> bool:
@@ -306,6 +421,8 @@ class TrialRunner:
         if least_violation > ABORT_RISE and self._is_harmful(least_violation):
             reason = f"it was stopped early: limits violated by more than {least_violation:.3f} for {ABORT_TICKS} ticks"
             self.roll_back(draft, reason, RollbackFault.VALUES)
+        elif least_violation > ABORT_RISE and (breach := self._new_breach(ABORT_TICKS, ABORT_RISE)):
+            self.roll_back(draft, f"it was stopped early: {breach}", RollbackFault.VALUES)
         elif is_overdue or is_blind:
             # Checked before the windows: a window that has just filled stays full while the KPIs are unknown.
             self.roll_back(draft, BLIND, RollbackFault.PLANT)
@@ -322,7 +439,7 @@ class TrialRunner:
     def _judge(self, draft: Draft) -> None:
         """Keep the trial or roll it back; an unclear one is measured for a second window first."""
         measured = self._measurements.settled_figures()
-        if measured is None:
+        if measured is None or self._measurements.unknown:
             return
         claim = self.strategy.claim(self.trial, draft.state)
         if self._system.works_despite_doubt:
@@ -332,10 +449,32 @@ class TrialRunner:
             return
         if not self.strategy.measures_delay:
             self._system.delay.note_verdict(is_early=self.strategy.is_early)
-        if verdict.is_kept:
+        unverified = self._policy.limits.labels(self._measurements.unverified)
+        is_blind_faith = claim == Claim() and not verdict.claims_gain
+        if verdict.is_kept and unverified and is_blind_faith:
+            self.roll_back(
+                draft, f"it shows no gain, and nothing shows that {unverified} is healthy", RollbackFault.PLANT
+            )
+        elif verdict.is_kept:
             self._keep(draft, verdict.reason, verdict.comparison)
         else:
             self.roll_back(draft, verdict.reason, RollbackFault.VALUES, verdict.comparison)
+
+    def _new_breach(self, ticks: int, excess_min: float = 0.0) -> str:
+        """Name the limits that are broken in the latest ticks, and held without the trial; "" if there are none."""
+        limits, recent = self._policy.limits, self._measurements.recent
+        broken = [name for name in recent.broken(ticks) if not self.strategy.may_breach(name)]
+        measured = recent.measure(ticks)
+        if not broken or measured is None:
+            return ""
+        estimate = self._figures_without()
+        names = [
+            name
+            for name in broken
+            if min(limits.excess(name, value) for value in recent.latest(name, ticks)) >= excess_min
+            and has_held(limits.targets[name], self.trial.journaled.baseline, estimate, measured)
+        ]
+        return f"it has put {limits.labels(names)} outside a limit that held without it" if names else ""
 
     def _figures_without(self) -> Figures | None:
         """The figures that the system would have now without the trial; None if they cannot be estimated."""
@@ -351,9 +490,21 @@ class TrialRunner:
         interrupted: bool = False,
         replaced: bool = False,
     ) -> None:
-        """End the trial without a rollback; `replaced` says that an operator has set other values meanwhile."""
-        measured = self._measurements.settled_figures()
+        """End the trial with its values, if the rules allow that; `replaced` says that others have set values."""
+        measurements = self._measurements
+        if not (replaced or self.strategy.is_final or self._system.works_despite_doubt):
+            if measurements.unknown:
+                self.roll_back(draft, f"{reason}, but {self._policy.limits.labels(measurements.unknown)} is unknown")
+                return
+            if breach := self._new_breach(min(len(measurements.settled) or self.trial.ticks, len(measurements.recent))):
+                self.roll_back(draft, breach, RollbackFault.VALUES)
+                return
+        measured = measurements.settled_figures()
         effect = None if comparison is None else comparison.effect
+        unverified = () if replaced else measurements.unverified
+        if unverified:
+            effect = Effect.IMPROVED if reason in (Effect.HEALED, Effect.IMPROVED) else None
+            reason = f"{effect or reason}, but nothing shows that {self._policy.limits.labels(unverified)} is healthy"
         gain = None if comparison is None else measured
         findings = {
             **self.strategy.findings(self.trial),
@@ -365,9 +516,10 @@ class TrialRunner:
             reason=reason,
             healed=effect is Effect.HEALED,
             improved=effect is Effect.IMPROVED,
-            well=measured is not None and measured["violation"] <= self._policy.min_effect,
+            well=not unverified and measured is not None and measured["violation"] <= self._policy.min_effect,
             interrupted=interrupted,
             replaced=replaced,
+            **known(unverified=list(unverified) or None),
             **known(remaining=self.writes.remaining_values() if replaced else None),
             **self._judgement_fields(comparison),
             **known(healing=findings or None),

@@ -12,6 +12,7 @@ from metrics.assessment import Assessment
 from metrics.parameters import Parameters
 from state.governor_inputs import Assessed
 from state.healing import Change
+from state.healing.silence import Bounds
 from state.healing.trial import OpenTrial
 from state.healing.verdict import Claim
 from state.healing.window import Figures
@@ -78,6 +79,7 @@ class Outlook(NamedTuple):
     present: Parameters
     unhealthy: Sequence[str]
     attempts: int
+    bounds: Bounds
     model: object | None = None
 
 
@@ -149,6 +151,11 @@ class Strategy:
     def is_rollback_worse(self, trial: OpenTrial) -> bool:
         """Whether it knows that the system would now do worse with the values from before the trial."""
         del trial
+        return False
+
+    def may_breach(self, kpi: str) -> bool:
+        """Whether it may break a limit that held without its trial, because its model knows no lesser breach."""
+        del kpi
         return False
 
     def figures_without(self, trial: OpenTrial, measured: Figures) -> dict[str, float] | None:

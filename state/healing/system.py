@@ -19,12 +19,14 @@ from state.healing.declarations import Role
 from state.healing.delay import Delay
 from state.healing.measurement import Measurements
 from state.healing.other_writers import OTHER_WRITER, RESETS_MAX, recent_resets
+from state.healing.silence import KPIS_VANISHED, Bounds
+from state.healing.strategies.reapply import Reapply
 from state.healing.strategies.restore import Return, Undo, usual_values
 from state.healing.strategies.search.search import Search
 from state.healing.strategies.search.strategy import SearchStrategy
 from state.healing.strategies.submitted import Submitted
 from state.healing.strategy import Need, Outlook, Plan, Situation, Strategy
-from state.journal.records import RETURN, SEARCH, UNDO, DurableState
+from state.journal.records import RETURN, SEARCH, UNDO, DurableState, Trial
 from state.machine.event import Event
 from state.nodes.guards.guards import Guard
 from state.nodes.isolation import Mode
@@ -77,6 +79,7 @@ class HealedSystem:
         """All strategies, the most urgent first."""
         return (
             Undo(self.policy, self.restorable_values),
+            Reapply(self.policy),
             SearchStrategy(self.policy, self.search, self.before),
             self.returns,
             Submitted(),
@@ -86,11 +89,11 @@ class HealedSystem:
         """The strategy that follows a trial."""
         return next((strategy for strategy in self.strategies if strategy.follows(direction, proposal)), FIXED_VALUES)
 
-    def count(self, tick: Assessed, *, doubted: bool, is_searching: bool) -> None:
-        """Add one tick; the KPIs of a `doubted` one are unknown."""
-        kpis = {} if doubted else {name: verdict.value for name, verdict in tick.assessment.trusted_kpis.items()}
-        self.measurements.count(kpis)
-        self.search.count(tick.parameters, self.measurements.kpis, on_trial=is_searching)
+    def count(self, tick: Assessed, *, doubted: bool, trial: Trial | None) -> None:
+        """Add one tick, in which `trial` has set the parameters; the KPIs of a `doubted` one are unknown."""
+        kpis = None if doubted else {name: verdict.value for name, verdict in tick.assessment.trusted_kpis.items()}
+        self.measurements.count(kpis, tick.assessment.plant_time_s, on_trial=trial is not None)
+        self.search.count(tick.parameters, self.measurements.kpis, on_trial=trial is not None and trial.is_search)
         if doubted:
             self.search.restart()
             self.returns.interrupt()
@@ -122,7 +125,7 @@ class HealedSystem:
             return fallback
         situation = Situation(state, tick, tick.parameters, need)
         plan = next(filter(None, (strategy.propose(situation) for strategy in self.strategies)), fallback)
-        if need is not None or (plan is not None and plan.need.breached):
+        if need is not None or (plan is not None and plan.need.breached) or self.measurements.unverified:
             self.returns.interrupt()
         if plan is None or plan.change is None or plan.change.direction == UNDO:
             return plan
@@ -139,13 +142,17 @@ class HealedSystem:
         return situation.need is not None and any(strategy.propose(situation) for strategy in urgent)
 
     def allowed_part(self, situation: Situation, change: Change) -> Change | None:
-        """The change within the declarations, and without an early step of a slow parameter.
+        """The change within the declarations and the bounds, and without an early step of a slow parameter.
 
         Usual values may always return.
         """
         policy = self.policy
         state, _, present, _ = situation
-        allowed = change.parameters if change.direction == RETURN else policy.confined(present, change.parameters)
+        allowed = change.parameters
+        if change.direction != RETURN:
+            allowed = Bounds.in_force(state.healing, situation.now_s).confined(
+                present, policy.confined(present, allowed)
+            )
         usual = usual_values(state, policy.unobserved(present))
         allowed |= {name: value for name, value in usual.items() if change.parameters[name] == value}
         if state.slow_parameter_age_s(situation.now_s) < self._slow_every_s():
@@ -177,6 +184,7 @@ class HealedSystem:
             Check(tick.parameters is None, Guard.CAPABILITY, 0.0, 1.0),
             Check(forbidden_by is not None, forbidden_by or "", 0.0, 1.0),
             Check(now_s < unseen_until_s, "unseen_change", now_s, unseen_until_s),
+            Check(state.healing is not None and state.healing.vanished is not None, KPIS_VANISHED, 1.0, 0.0),
             Check(resets >= RESETS_MAX, OTHER_WRITER, resets, RESETS_MAX),
             *self._disturbances(state, tick, need),
             Check(tokens < 1.0, Guard.RATE, tokens, 1.0),

@@ -44,7 +44,8 @@ class Row(NamedTuple):
 IN_FORCE = (Stage.SETTLING, Stage.MEASURING)
 UNDECIDED = (Stage.APPLYING, *IN_FORCE)
 TABLE = (
-    Row((Stage.APPLYING,), EventKind.TRIAL_APPLIED, Stage.SETTLING),
+    # A system that has altered a step may move on towards the values that were written.
+    Row(UNDECIDED, EventKind.TRIAL_APPLIED, Stage.SETTLING),
     Row((Stage.SETTLING,), SETTLED, Stage.MEASURING),
     Row((Stage.MEASURING,), UNSETTLED, Stage.SETTLING),
     Row(UNDECIDED, EventKind.TRIAL_STEERED, Stage.APPLYING),
@@ -64,6 +65,7 @@ class OpenTrial:
     journaled: Trial
     own_fall: float = 0.0  # the most by which the violation had lately fallen by itself
     stage: Stage = field(init=False)
+    left: Parameters = field(init=False)  # the values before the latest step, as far as they are known
     steps: int = 1
     all_ticks: int = 0
     ticks: int = 0  # since the latest step was read back
@@ -72,9 +74,15 @@ class OpenTrial:
     may_explore: bool = True
     last_shown: Parameters | None = None  # the latest step that was read back
     ending: str = ""  # why the trial ends as soon as its latest step is read back
+    deadline_s: float | None = None  # by the controller's monotonic clock
+    readings: int = 0  # different values that the system has shown for the latest step
+    outward_step: tuple[Parameters, Parameters] | None = None  # the latest one away from the owner's values
+    silencing: set[Parameters] = field(default_factory=set)  # the settings after which KPIs have vanished
+    stepped_back_s: float | None = None  # when the latest of them was taken back, until the KPIs return
 
     def __post_init__(self) -> None:
         """Continue in the stage that the journal shows."""
+        self.left = self.proposed
         if self.journaled.rollback_key is not None:
             self.stage = Stage.ROLLING_BACK
         else:

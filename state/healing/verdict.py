@@ -4,12 +4,13 @@ from dataclasses import dataclass, replace
 from enum import Enum, auto
 from typing import NamedTuple, Self
 
-from metrics.kpi import labels
 from state.healing import HealingPolicy
+from state.healing.declarations import Target
 from state.healing.trial import OpenTrial
 from state.healing.window import Comparison, Effect, Figures, compare, noise
 
 OWN_FALL_FACTOR = 1.5  # a gain must be this many times what the violation has lately fallen without a trial
+SURE_ERRORS = 2.0  # standard errors by which an estimate must be outside a limit
 STILL_NEEDED = "the limits do not hold without healing"
 STILL_HOLD = "the limits still hold"
 
@@ -58,6 +59,11 @@ class Verdict(NamedTuple):
     reason: str
     comparison: Comparison | None = None
 
+    @property
+    def claims_gain(self) -> bool:
+        """Whether it says that a broken limit is better."""
+        return self.reason in (Effect.HEALED, Effect.IMPROVED)
+
 
 def judge(
     policy: HealingPolicy, trial: OpenTrial, claim: Claim, estimate: Figures | None, measured: Figures
@@ -75,7 +81,7 @@ def judge(
     holds = measured["violation"] == 0.0
     if claim.aim is Aim.RETURN:
         if claim.moves_slow and (risen := _risen_slow_kpi(policy, without, measured)):
-            return Verdict(is_kept=False, reason=f"{labels([risen])} rises without healing")
+            return Verdict(is_kept=False, reason=f"{policy.limits.labels([risen])} rises without healing")
         return Verdict(holds, "the limits hold without healing" if holds else STILL_NEEDED)
     if claim.aim is Aim.PREVENT and holds:
         return Verdict(is_kept=True, reason=STILL_HOLD)
@@ -110,10 +116,22 @@ def _by_noise(
     return next((Verdict(is_kept, reason, comparison) for applies, is_kept, reason in rules if applies), None)
 
 
+def has_held(target: Target, baseline: Figures, estimate: Figures | None, measured: Figures) -> bool:
+    """Whether a limit held before a trial, unless the `estimate` says that it would have broken without it too."""
+    name = target.name
+    if name not in baseline or target.excess(baseline[name]):
+        return False
+    if estimate is None or not target.excess(estimate[name]):
+        return True
+    error = estimate.get(f"{name}_se", 0.0)
+    is_surely_broken = target.excess(estimate[name], -SURE_ERRORS * error)
+    return not is_surely_broken and target.sign * (measured[name] - estimate[name]) > error
+
+
 def without_chance_claim(verdict: Verdict, own_fall: float) -> Verdict:
     """Remove a verdict's claim of a gain, if the violation has lately fallen about as much without any trial."""
     comparison = verdict.comparison
-    if comparison is None or verdict.reason not in (Effect.HEALED, Effect.IMPROVED):
+    if comparison is None or not verdict.claims_gain:
         return verdict
     if own_fall <= max(comparison.fall / OWN_FALL_FACTOR, comparison.beyond):
         return verdict

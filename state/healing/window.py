@@ -81,6 +81,17 @@ class Window:
             means[f"{figure}_se"] = float(values.std(ddof=min(1, ticks - 1))) / math.sqrt(_samples(ticks))
         return means
 
+    def broken(self, ticks: int) -> list[str]:
+        """The KPIs of the violation outside their limits in most of the latest ticks, or clearly on average."""
+        means = self.measure(ticks) or {}
+        names = []
+        for name, target in self._limits.targets.items():
+            if name in means:
+                is_mostly_outside = 2 * np.count_nonzero(target.excess(np.array(self.latest(name, ticks)))) > ticks
+                if is_mostly_outside or target.excess(means[name], -means[f"{name}_se"]):
+                    names.append(name)
+        return names
+
     def without_lag(self, ticks: int) -> dict[str, float] | None:
         """The result of `measure`, without what the system's moving averages carry over from earlier ticks."""
         means = self.measure(ticks)

@@ -1,14 +1,18 @@
 """Sends the steps and the rollback of a trial, reads them back, and tells its values from those of others.
 
-Steps and rollbacks name the values that they replace, so that a concurrent manual change stays. A system may show its
-writes late, so nothing is concluded from its values while a write may still land; see `pending_writes.py`.
+What first shows after a step is IACE's own, however the system has rounded or capped it. A later change, or one against
+the direction of the step, is somebody else's. Steps and rollbacks name the values that they replace, so that such a
+change stays. A system may show its writes late, so nothing is concluded from its values while a write may still land;
+see `pending_writes.py`.
 """
 
 from collections.abc import Mapping
+from dataclasses import replace
+from typing import NamedTuple
 
 from metrics.parameters import Parameters
-from state.action import ApplyParameters, Reply
-from state.governor_inputs import Assessed, Draft
+from state.action import ApplyParameters, Reply, is_towards
+from state.governor_inputs import Draft, Replied
 from state.healing import HealingPolicy
 from state.healing.pending_writes import PendingWrites
 from state.healing.trial import OpenTrial, Stage
@@ -16,8 +20,14 @@ from state.journal.records import HealingRecord
 from state.nodes.actions.verification import Replies
 
 PROMPT_S = 1.0  # a system is late if its ticks show the old values for so long after it has accepted a step
-ROUNDING_SHARE = 0.02  # of a value, by which the system may round it
 REPEATS_MAX = 10  # of a rollback that the system has not carried out
+
+
+class Moment(NamedTuple):
+    """When the system's parameters were read: by its own time, and by the controller's monotonic clock."""
+
+    now_s: float
+    received_s: float
 
 
 class Writes:
@@ -25,37 +35,49 @@ class Writes:
 
     Attributes:
         pending: those that the system has not shown yet.
-        replies: when each was answered.
         shown: the trial's parameters as the system has last shown them; empty if that is unknown.
         unanswered_step_back: the key of a return to the previous step, until the system has confirmed it.
         repeats_left: of a rollback, in case the change of an earlier controller arrives after it.
+        is_urgent: the KPIs have vanished, so the writes must reach the system if anything can.
+        alters: whether the system has rounded or capped a step.
     """
 
     def __init__(self, policy: HealingPolicy, trial: OpenTrial, record: HealingRecord | None) -> None:
         self.pending = PendingWrites(policy.verify_s, was_late=None if record is None else record.shows_late)
-        self.replies = Replies()
         self.shown: Mapping[str, float] = {}
         self.unanswered_step_back = ""
         self.repeats_left = 0
+        self.is_urgent = False
+        self.alters = False
         self._verify_s = policy.verify_s
         self._trial = trial
-        self._altered: tuple[Mapping[str, float], ...] = ()  # what the system has made of the first step
+        self._replies = Replies()
+        self._answered: set[str] = set()
+        self._is_unreadable = False  # the latest attempt to read the parameters has failed
+        # The values that have changed since the latest step, as they first showed; None for somebody else's.
+        # It is None itself while no step of this connection can still be altered.
+        self._first_shown: dict[str, float | None] | None = None
 
     def send_step(self, draft: Draft) -> None:
         """Send the latest step."""
         trial = self._trial.journaled
-        replaces = (trial.previous,) if self._trial.steps == 1 else trial.own_settings()
+        replaces = (trial.previous,) if self._trial.steps == 1 else (*trial.own_settings(), self._altered)
+        self._first_shown = {}
         self._send(draft, ApplyParameters(trial.key, self._trial.proposed, replaces))
 
     def send_rollback(self, draft: Draft) -> None:
         """Send the last good values."""
-        self._send(draft, self.rollback)
+        self._send(draft, self.rollback(draft))
 
-    @property
-    def rollback(self) -> ApplyParameters:
+    def rollback(self, draft: Draft) -> ApplyParameters:
         """The action that takes the trial's own values back."""
         trial = self._trial.journaled
-        return ApplyParameters(str(trial.rollback_key), self._trial.previous, (*trial.own_settings(), *self._altered))
+        action = trial.rollback(str(trial.rollback_key), draft.clock_s)
+        if self._first_shown is None:
+            return action
+        # This connection has seen what became of the step, unless the parameters cannot be read.
+        unread = action.unread if self._is_unreadable else None
+        return replace(action, replaces=(*action.replaces, self._altered), unread=unread)
 
     def note_restart(self) -> None:
         """Expect the writes that an earlier connection may have sent."""
@@ -65,28 +87,57 @@ class Writes:
         if not trial.applied:
             self.pending.add(trial.key, trial.proposed)
 
-    def note_reply(self, key: str, reply: Reply, received_s: float) -> None:
+    def expect(self, key: str, received_s: float) -> None:
+        """Let the observations from this time on show what became of a write."""
+        self._replies.add(key, received_s)
+        self._answered.add(key)
+
+    @property
+    def is_sent(self) -> bool:
+        """Whether this connection has sent the latest write, or has taken it over."""
+        trial = self._trial.journaled
+        return (trial.rollback_key or trial.key) in self._answered
+
+    def note_reply(self, replied: Replied) -> None:
         """Note the system's reply to a write."""
-        self.replies.add(key, received_s)
-        if reply is Reply.APPLIED:
+        key = replied.key
+        self.expect(key, replied.received_s)
+        if replied.reply is Reply.APPLIED:
             # The system now has this controller's epoch, and refuses requests with an earlier one.
             self.repeats_left = 0
             self.unanswered_step_back = ""
             self.pending.note_acceptance(key)
-        elif reply is Reply.REFUSED:
+        elif replied.reply is Reply.REFUSED:
             self.pending.note_refusal(key)
+            if key == self._trial.journaled.key:
+                self._first_shown = dict.fromkeys(self._trial.proposed)
+        if replied.around_step is not None:
+            # So a person's change is taken for the system's rounding only if it falls between these two readings.
+            before, after = replied.around_step
+            self._note_first_values(before, is_after_step=False)
+            self._note_first_values(after, is_after_step=True)
 
-    def observe(self, tick: Assessed, now_s: float) -> None:
-        """Note which writes a tick shows, and whether the system is late with the latest step."""
+    def note_read_back(self, *, is_altered: bool) -> None:
+        """Note that the latest step has shown."""
+        self.alters |= is_altered
+        self._first_shown = {}
+        self.pending.note_read_back()
+
+    def observe(self, moment: Moment) -> None:
+        """Note which writes the parameters show, and whether the system is late with the latest step."""
         key = self._trial.journaled.key
-        self.pending.observe(self.shown, now_s)
-        waited_s = self.replies.observed_for_s(key, now_s, tick.assessment.received_s)
-        if self.shown and waited_s is not None and waited_s >= PROMPT_S:
+        self._is_unreadable = not self.shown
+        self.pending.observe(self.shown, moment.now_s)
+        waited_s = self._replies.observed_for_s(key, *moment)
+        if not self._trial.journaled.applied:
+            self._note_first_values(self.shown, is_after_step=waited_s is not None)
+        # A system that rounds may have rounded the step to nothing.
+        if self.shown and waited_s is not None and waited_s >= PROMPT_S and not self.alters:
             self.pending.note_wait(key)
 
-    def read_back(self, key: str, expected: Mapping[str, float], tick: Assessed, now_s: float) -> bool | None:
+    def read_back(self, key: str, expected: Mapping[str, float], moment: Moment) -> bool | None:
         """True once the system shows `expected`, False once the time for it is over, None until then."""
-        waited_s = self.replies.observed_for_s(key, now_s, tick.assessment.received_s)
+        waited_s = self._replies.observed_for_s(key, *moment)
         if waited_s is None:
             return None
         if key == self.unanswered_step_back and waited_s < self._verify_s:
@@ -97,54 +148,77 @@ class Writes:
             return None
         return False if waited_s >= self._verify_s else None
 
-    def note_unseen_step(self) -> None:
-        """Let the rollback also replace the present values, since the system may have rounded the first step."""
-        if self._trial.steps == 1 and self.shown:
-            self._altered = (self.shown,)
+    @property
+    def shows_altered_step(self) -> bool:
+        """Whether the system shows the latest step, but with other values than IACE has written."""
+        has_moved = any(value == self.shown.get(name) for name, value in self._altered.items())
+        return has_moved and self._trial.proposed != self.shown and not self._foreign_values()
+
+    @property
+    def nears_request(self) -> bool:
+        """Whether all values that differ from an altered step have moved on towards those that IACE has written."""
+        trial = self._trial.journaled
+        if trial.requested is None or not self.shown:
+            return False
+        requested = trial.requested
+        return all(_is_between(value, trial.proposed[name], requested[name]) for name, value in self.shown.items())
 
     def overtaken_values(self) -> dict[str, float]:
         """The values that somebody else has set, and that a write which is still on its way would replace."""
-        trial = self._trial.journaled
-        if not (self.pending.may_land and self.pending.is_steady):
-            return {}
-        has_shown_step = trial.applied or trial.superseded is not None
-        if not has_shown_step:
-            return self._values_far_from_step()
-        settings = trial.own_settings()
-        if self._trial.stage is Stage.ROLLING_BACK:
-            settings += (trial.previous,)
-        return {name: value for name, value in self.shown.items() if all(value != own[name] for own in settings)}
+        return self._foreign_values() if self.pending.may_land and self.pending.is_steady else {}
 
     @property
     def is_changed_by_others(self) -> bool:
-        """Whether the system shows a value that does not come from the trial."""
-        if (last_shown := self._trial.last_shown) is not None:
-            return bool(self.shown) and last_shown != self.shown
-        return bool(self._values_far_from_step())
+        """Whether the system shows a value that does not come from the latest step, or from the one before it."""
+        trial = self._trial
+        if trial.journaled.applied:
+            return bool(self.shown) and trial.proposed != self.shown
+        before = trial.last_shown
+        if before is None:
+            return bool(self._foreign_values())
+        return any(
+            value not in (before[name], trial.proposed[name], self._altered.get(name))
+            for name, value in self.shown.items()
+        )
 
     def remaining_values(self) -> dict[str, float]:
         """The parameters that still have the value of the trial's latest step, or of the step before it."""
         proposed = self._trial.proposed
-        last_shown = self._trial.last_shown or proposed
-        return {name: value for name, value in self.shown.items() if value in (proposed[name], last_shown[name])}
+        settings = (proposed, self._trial.last_shown or proposed, self._altered)
+        return {name: value for name, value in self.shown.items() if any(value == own.get(name) for own in settings)}
+
+    @property
+    def _altered(self) -> dict[str, float]:
+        """What the system has made of the latest step, as far as that has shown."""
+        return {name: value for name, value in (self._first_shown or {}).items() if value is not None}
+
+    def _note_first_values(self, shown: Mapping[str, float], *, is_after_step: bool) -> None:
+        """Note the values that differ from those before the step for the first time, or that move on to the step's."""
+        if self._first_shown is None:
+            return
+        before, written = self._trial.journaled.latest_step()
+        for name in before.keys() & shown.keys():
+            value = shown[name]
+            if name not in self._first_shown and value != before[name]:
+                is_own = is_after_step and is_towards(before[name], written[name], value)
+                self._first_shown[name] = value if is_own else None
+            elif (first := self._first_shown.get(name)) is not None and _is_between(value, first, written[name]):
+                self._first_shown[name] = value
+
+    def _foreign_values(self) -> dict[str, float]:
+        """The values that come from no write of the trial."""
+        trial = self._trial.journaled
+        settings = (*trial.own_settings(), self._altered)
+        if self._trial.stage is Stage.ROLLING_BACK or not (trial.applied or trial.superseded):
+            settings += (trial.previous,)
+        return {name: value for name, value in self.shown.items() if all(value != own.get(name) for own in settings)}
 
     def _send(self, draft: Draft, action: ApplyParameters) -> None:
         written = action.applied_to(Parameters.of(self.shown)) if self.shown else action.parameters
         self.pending.add(action.key, written.as_dict())
-        draft.act(action)
+        is_way_back = self.is_urgent or self._trial.stage is Stage.ROLLING_BACK
+        draft.act(replace(action, is_urgent=self.is_urgent, is_forced=is_way_back and self._is_unreadable))
 
-    def _values_far_from_step(self) -> dict[str, float]:
-        """The values that somebody else must have set, as long as no step has been read back.
 
-        A value that is very near the step does not count, because the system itself may have rounded it.
-        """
-        trial = self._trial.journaled
-        before = trial.former_targets[0] if trial.former_targets else trial.previous
-        settings = (*trial.own_settings(), trial.previous)
-        values = {}
-        for name, value in self.shown.items():
-            step_size = abs(before[name] - trial.proposed[name])
-            is_far_from_step = abs(value - trial.proposed[name]) > min(step_size, ROUNDING_SHARE * abs(value))
-            if is_far_from_step and all(value != setting[name] for setting in settings):
-                values[name] = value
-        return values
+def _is_between(value: float, one_end: float, other_end: float) -> bool:
+    return min(one_end, other_end) <= value <= max(one_end, other_end)

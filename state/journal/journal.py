@@ -87,7 +87,7 @@ def keep_free_pages(connection: sqlite3.Connection, size: int) -> None:
 
 
 # Raise it whenever an earlier release would misread new events or fields, as it takes a lower weight for a drain in 1.
-SCHEMA_VERSION = 8
+SCHEMA_VERSION = 9
 GENESIS = "0" * 64
 BUSY_TIMEOUT_S = 5.0
 ROWS_AT_ONCE = 1000

@@ -12,7 +12,8 @@ from dataclasses import asdict, dataclass, field, fields
 from enum import StrEnum
 from typing import Any, NewType, Self
 
-from state.action import ExemptionKind, Reply
+from metrics.parameters import Parameters
+from state.action import ApplyParameters, ExemptionKind, Reply
 from state.journal.baseline_records import Baseline
 from state.journal.cluster_records import ClusterHarm
 from state.journal.repair_records import OUT_OF_SERVICE, UNDER_WAY, FailedProgram, RepairRecord
@@ -41,6 +42,7 @@ GRAY_BOX = "gray_box"
 FORECAST = "forecast"  # couplings for the time when a drift would have broken a limit
 ALPHA = "alpha"
 IMPROVEMENT = "improvement"
+REAPPLY = "reapply"  # the values had healed the system, until something set the usual ones again
 RETURN = "return"  # to the usual values
 UNDO = "undo"  # to the usual values too, because the cluster has done worse with those of healing
 # Tried while all KPIs are healthy, so a failed trial is no failure to heal.
@@ -425,6 +427,9 @@ class Exemption:
         return self.begins_in_s(now_s, clock_s) <= 0 < self.left_s(now_s, clock_s)
 
 
+UNREAD_MAX_S = 120.0  # after a step; a value that first shows later than that may be a person's
+
+
 class RollbackFault(StrEnum):
     """The cause of a rollback: the values, the plant that did not apply them, or neither."""
 
@@ -452,6 +457,8 @@ class Trial:
         proposal: the approved proposal that it carries out, or None.
         superseded: the step before `proposed`, until `proposed` is read back.
         former_targets: earlier values of `previous`, which has since taken up what somebody else has set.
+        requested: what IACE has written, if the plant has made `proposed` of that, as by rounding.
+        sent_clock_s: Unix time of the latest step; None in virtual time.
     """
 
     number: int
@@ -469,6 +476,8 @@ class Trial:
     proposal: str | None = None
     superseded: Mapping[str, float] | None = None
     former_targets: tuple[Mapping[str, float], ...] = ()
+    requested: Mapping[str, float] | None = None
+    sent_clock_s: float | None = None
 
     @property
     def is_search(self) -> bool:
@@ -477,8 +486,17 @@ class Trial:
 
     def own_settings(self) -> tuple[Mapping[str, float], ...]:
         """The settings that the plant may have because of this trial."""
-        steps = (self.proposed,) if self.superseded is None else (self.proposed, self.superseded)
-        return *steps, *self.former_targets
+        return *filter(None, (self.proposed, self.superseded, self.requested)), *self.former_targets
+
+    def latest_step(self) -> tuple[Mapping[str, float], Mapping[str, float]]:
+        """The values before and after a step that has not been read back."""
+        return self.superseded or (*self.former_targets, self.previous)[0], self.proposed
+
+    def rollback(self, key: str, clock_s: float | None) -> ApplyParameters:
+        """The action that takes the trial's own values back at this Unix time."""
+        age_s = math.inf if clock_s is None or self.sent_clock_s is None else clock_s - self.sent_clock_s
+        unread = self.latest_step() if not self.applied and age_s <= UNREAD_MAX_S else None
+        return ApplyParameters(key, Parameters.of(self.previous), self.own_settings(), unread)
 
 
 RECORDS_KEPT = 256  # above this number the oldest closed ones are dropped; the journal keeps them
@@ -627,6 +645,13 @@ ADDED = (  # to records since version 4
     "resets",
     "reset_s",
     "acts_until_s",
+    "requested",
+    "sent_clock_s",
+    "proven",
+    "vanished",
+    "lowest",
+    "highest",
+    "bounded_until_s",
 )
 
 
@@ -636,6 +661,17 @@ class TunedParameter:
 
     usual: float  # its value before that
     healed: float  # the value that healing has left it at
+
+
+@dataclass(frozen=True, slots=True)
+class VanishedKpis:
+    """KPIs that have vanished after a step, and the bounds that follow if they return once it is taken back."""
+
+    kpis: list[str]
+    lowest: Mapping[str, float]
+    highest: Mapping[str, float]
+    at_s: float
+    clock_s: float | None = None
 
 
 @dataclass(slots=True)
@@ -654,6 +690,9 @@ class HealingRecord:
         unseen_until_s: no trial starts before this plant time, because an accepted step has not shown and still may.
         acts_until_s: the plant time until which a late cluster may show the values of a trial that was rolled back.
         resets, reset_s: how often in a row something else has set IACE's values back, and the plant time of the last.
+        proven: the values that had healed the system when that happened, until they are tried again.
+        vanished: KPIs that have vanished after a step, until it is known whether that was the cause.
+        lowest, highest, bounded_until_s: the values beyond which KPIs have vanished, and for how long they are avoided.
     """
 
     violation: float
@@ -670,9 +709,14 @@ class HealingRecord:
     resets: int | None = None
     reset_s: float | None = None
     acts_until_s: float | None = None
+    proven: dict[str, TunedParameter] | None = None
+    vanished: VanishedKpis | None = None
+    lowest: Mapping[str, float] | None = None
+    highest: Mapping[str, float] | None = None
+    bounded_until_s: float | None = None
 
 
-STATE_VERSION = 12  # of the fields and the effect of events; snapshots of other versions cannot be compared
+STATE_VERSION = 13  # of the fields and the effect of events; snapshots of other versions cannot be compared
 
 
 @dataclass(slots=True)
@@ -691,6 +735,7 @@ class DurableState:
         actions: number of actions intended so far; it is part of their keys.
         tokens: isolation tokens left in the bucket at `tokens_at_s`; None before the first isolation.
         trial: the open trial.
+        failed_rollback: a trial whose rollback has failed, and is repeated until it works or SAFE_MODE is left.
         trials: trials started so far.
         failed_trials: in a row that were rolled back, or kept without helping, since the last exhaustion.
         trust: trust in the tuner's model: share of its largest step that a proposal may use.
@@ -769,6 +814,7 @@ class DurableState:
     stages: dict[str, StageRecord] = field(default_factory=dict)
     healing: HealingRecord | None = None
     retired: set[str] = field(default_factory=set)
+    failed_rollback: Trial | None = None
 
     @property
     def phase(self) -> Phase:
@@ -820,6 +866,7 @@ class DurableState:
             "hosts",
             "stages",
             "retired",
+            "failed_rollback",
         ):
             if not values[name]:  # added since version 4, and omitted so that older journals give the same bytes
                 del values[name]

@@ -157,7 +157,7 @@ def _replied(state: DurableState, event: Event) -> None:
     key = event.data["key"]
     if key in state.intents:
         state.intents[key].reply = Reply(event.kind.removeprefix("ACTION_").lower())
-    elif state.trial is None or key not in (state.trial.key, state.trial.rollback_key):
+    elif (trial := state.trial or state.failed_rollback) is None or key not in (trial.key, trial.rollback_key):
         raise KeyError(key)
 
 
@@ -240,6 +240,8 @@ def _trial_steered(state: DurableState, event: Event) -> None:
     trial.superseded = trial.proposed
     trial.proposed = dict(event.data["to"])
     trial.applied = False
+    trial.requested = None
+    trial.sent_clock_s = event.data.get("sent_clock_s")
     state.actions += 1
 
 
@@ -261,6 +263,9 @@ def _trial_applied(state: DurableState, event: Event) -> None:
     trial = state.open_trial()
     trial.applied, trial.applied_s = True, event.at_s
     trial.superseded = None
+    if (shown := event.data.get("shown")) is not None:
+        trial.requested = trial.requested or trial.proposed
+        trial.proposed = dict(shown)
     if state.healing is not None:
         state.healing.changed_s = event.at_s
         state.healing.shows_late = bool(event.data.get("late"))
@@ -295,6 +300,8 @@ def _trial_kept(state: DurableState, event: Event) -> None:
         state.failed_trials += not any(data.get(name) for name in ("improved", "interrupted", "well"))
     if trial.direction in records.MODELLED and not replaced:
         state.trust = _trust_after(state.trust, kept=True)
+    if state.healing is not None and not replaced:
+        state.healing.proven = None
     _note_tuned(state, trial, data.get("remaining", {}) if replaced else trial.proposed)
     _carried_out(state, trial, event, _status_after_keeping(event), _judged(trial, event))
 
@@ -304,6 +311,8 @@ def _status_after_keeping(event: Event) -> ProposalStatus:
     data = event.data
     if data.get("replaced"):  # its values no longer apply
         return ProposalStatus.ROLLED_BACK
+    if data.get("unverified"):
+        return ProposalStatus.KEPT
     limits_hold = not data.get("interrupted") and (data.get("measured") or {}).get("violation") == 0.0
     has_helped = data.get("healed") or data.get("improved")
     return ProposalStatus.VERIFIED if has_helped or limits_hold else ProposalStatus.KEPT
@@ -330,6 +339,12 @@ def _trial_rolled_back(state: DurableState, event: Event) -> None:
     )
     if trial.fault == records.RollbackFault.VALUES and trial.direction in records.MODELLED:
         state.trust = _trust_after(state.trust, kept=False)
+    if (
+        state.healing is not None
+        and trial.direction == records.REAPPLY
+        and trial.fault != records.RollbackFault.NEITHER
+    ):
+        state.healing.proven = None
     _carried_out(state, trial, event, ProposalStatus.ROLLED_BACK)
 
 
@@ -338,7 +353,43 @@ def _rollback_failed(state: DurableState, event: Event) -> None:
     _hold(state, event, f"a rollback failed: {event.data['reason']}")
     reason = f"its rollback failed: {event.data['reason']}"
     _carried_out(state, state.open_trial(), event, ProposalStatus.ROLLBACK_FAILED, reason)
+    state.failed_rollback = state.trial
     state.trial = None
+
+
+@_on(E.ROLLBACK_REPEATED)
+def _rollback_repeated(state: DurableState, event: Event) -> None:
+    _failed_rollback(state).rollback_key = event.data["key"]
+    state.actions += 1
+
+
+@_on(E.ROLLBACK_COMPLETED)
+def _rollback_completed(state: DurableState, event: Event) -> None:
+    trial = _failed_rollback(state)
+    if trial.proposal in state.proposals:
+        _carried_out(state, trial, event, ProposalStatus.ROLLED_BACK, "its values no longer apply")
+    state.failed_rollback = None
+
+
+def _failed_rollback(state: DurableState) -> Trial:
+    if state.failed_rollback is None:
+        raise KeyError("a failed rollback")
+    return state.failed_rollback
+
+
+@_on(E.KPIS_VANISHED)
+def _kpis_vanished(state: DurableState, event: Event) -> None:
+    _healing_record(state).vanished = from_event(records.VanishedKpis, event, at_s=event.at_s)
+
+
+@_on(E.SILENCE_REVIEWED)
+def _silence_reviewed(state: DurableState, event: Event) -> None:
+    record = _healing_record(state)
+    record.vanished = None
+    if event.data["was_cause"]:
+        record.lowest = dict(event.data["lowest"])
+        record.highest = dict(event.data["highest"])
+        record.bounded_until_s = event.at_s + event.data["for_s"]
 
 
 def _carried_out(
@@ -403,6 +454,10 @@ def _parameters_reset(state: DurableState, event: Event) -> None:
     record = _healing_record(state)
     record.resets = event.data["resets"]
     record.reset_s = event.at_s
+    if proven := event.data.get("proven"):
+        usual = event.data["values"]
+        tuned = {name: records.TunedParameter(usual[name], value) for name, value in proven.items()}
+        record.proven = (record.proven or {}) | tuned
     for name in event.data["values"]:
         state.tuned.pop(name, None)
 
@@ -463,6 +518,7 @@ def _resumed(state: DurableState, event: Event) -> None:
         state.pause = None
     else:
         state.safe_mode = state.safe_mode_cause = None
+        state.failed_rollback = None  # whoever ends SAFE_MODE accepts the present values
     state.last_disturbance_s = event.at_s
 
 

@@ -2,9 +2,10 @@
 
 import math
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import cached_property
 
+from metrics.kpi import KPI_LABELS
 from metrics.parameters import PARAMETER_BOUNDS
 from state.healing import HealingPolicy
 from state.healing.declarations import STEP_FACTOR, Limits, Role, Target, Tunable
@@ -36,19 +37,26 @@ class ClusterLimits(Limits):
     @cached_property
     def targets(self) -> Mapping[str, Target]:
         """The KPIs of the violation, by name."""
-        ticks = SMOOTHING_TICKS
-        targets = (
-            Target("coherence", self.coherence, -1.0, 1.0, 0.1, margin=0.012, loss_max=1.0, smoothing_ticks=ticks),
-            Target("gas", self.gas, -1.0, 1.0, 0.05, margin=0.009, loss_max=1.0, smoothing_ticks=ticks),
-            Target(COST_KPI, self.action_cost, 1.0, 0.0, 0.05, margin=0.1 * self.action_cost, smoothing_ticks=ticks),
-            *self.own,
+        published = (
+            Target("coherence", self.coherence, -1.0, ideal=1.0, loss_unit=0.1, margin=0.012, loss_max=1.0),
+            Target("gas", self.gas, -1.0, ideal=1.0, loss_unit=0.05, margin=0.009, loss_max=1.0),
+            Target(COST_KPI, self.action_cost, 1.0, ideal=0.0, loss_unit=0.05, margin=0.1 * self.action_cost),
         )
-        return {target.name: target for target in targets}
+        targets = (replace(kpi, smoothing_ticks=SMOOTHING_TICKS, label=KPI_LABELS[kpi.name]) for kpi in published)
+        return {target.name: target for target in (*targets, *self.own)}
 
     @cached_property
     def slow(self) -> Target:
         """ΔH, which only α affects."""
-        return Target(SUPPLY_KPI, self.delta_entropy, 1.0, 0.0, DELTA_ENTROPY_MAX, weight=ENTROPY_WEIGHT)
+        return Target(
+            SUPPLY_KPI,
+            self.delta_entropy,
+            1.0,
+            0.0,
+            DELTA_ENTROPY_MAX,
+            weight=ENTROPY_WEIGHT,
+            label=KPI_LABELS[SUPPLY_KPI],
+        )
 
     @property
     def cost(self) -> Target:

@@ -13,11 +13,12 @@ from metrics.parameters import Parameters
 from state.action import Refusal
 from state.governor_inputs import Assessed
 from state.healing.before_healing import Tuning
+from state.healing.strategies.reapply import Reapply
 from state.healing.strategies.restore import Undo
 from state.healing.strategies.submitted import Submitted
 from state.healing.strategy import Need, Strategy
 from state.healing.system import Check, Disturbance, Ending, HealedSystem
-from state.journal.records import ALPHA, GRAY_BOX, DurableState
+from state.journal.records import ALPHA, GRAY_BOX, DurableState, Trial
 from state.machine.event import Event, EventKind
 from state.nodes.guards.guards import Guard
 from state.qecs.declarations import ClusterPolicy
@@ -61,6 +62,7 @@ class ClusterHealing(HealedSystem):
         return (
             Undo(self.policy, self.restorable_values),
             steering,
+            Reapply(self.policy),
             ClusterSearch(cluster, self.search),
             SupplySteering(cluster),
             self.returns,
@@ -71,16 +73,16 @@ class ClusterHealing(HealedSystem):
             Submitted(),
         )
 
-    def count(self, tick: Assessed, *, doubted: bool, is_searching: bool) -> None:
+    def count(self, tick: Assessed, *, doubted: bool, trial: Trial | None) -> None:
         """Add one tick; nothing is learned from a `doubted` one."""
         assessment = tick.assessment
         in_service = 0 if assessment.active is None else int(assessment.active.sum())
         have_nodes_changed = abs(in_service - self._nodes_in_service) > DISTURBING_SHARE * in_service
-        if have_nodes_changed and not is_searching:
+        if have_nodes_changed and not (trial is not None and trial.is_search):
             self.search.restart()  # the KPIs change with the nodes
         self._nodes_in_service = in_service
         self._is_doubted = doubted
-        super().count(tick, doubted=doubted, is_searching=is_searching)
+        super().count(tick, doubted=doubted, trial=trial)
         self._service.count(assessment)
         are_sensors_in_doubt = doubted or are_phases_unreliable(assessment)
         self._cluster.works_despite_doubt = are_sensors_in_doubt and self._service.has_improved

@@ -160,10 +160,14 @@ class Stage:
         acting = any(event.kind is EventKind.ISOLATION_INTENDED for event in decision.events)
         invariants.check(self.state, self.governor.policies, self.topology, isolated=None if acting else ())
         for action in decision.actions:
+            before = self.plant.parameters
             reply = self.plant.carry_out(action, self.now_s)
             if self.answering:
                 reason = "" if reply is Reply.APPLIED else "refused by the test"
-                self.submit(Replied(action.key, reply, reason, self.now_s))
+                is_step = self.state.trial is not None and action.key == self.state.trial.key
+                is_read = is_step and reply is Reply.APPLIED and self.shows_parameters
+                around_step = (before, self.plant.parameters) if is_read else None
+                self.submit(Replied(action.key, reply, reason, self.now_s, around_step))
         return decision
 
     def tick(self, count=1):

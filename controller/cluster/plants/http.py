@@ -148,8 +148,8 @@ class HttpPlant(Plant):
         self._set_isolated(node, {"idempotency_key": key, "epoch": epoch}, isolated=False)
 
     def parameters(self) -> Parameters:
-        """The current parameters, read from the server."""
-        self._require(Capability.PARAMETERS)
+        """The current parameters, read from the server. Like `apply`, this needs no connection to its KPIs."""
+        self._require_parameters()
         return self._parameter_reader.read(time.monotonic() + self._deadline_s)
 
     def apply(self, parameters: Parameters, *, key: str, epoch: int, trial: bool = False) -> None:
@@ -158,7 +158,8 @@ class HttpPlant(Plant):
         body: dict[str, object] = {"parameters": members, "idempotency_key": key, "epoch": epoch}
         if trial and self._has_trials:
             body["trial"] = True
-        self._ask(contract.APPLY, body)
+        self._require_parameters()
+        self._client.ask(contract.APPLY, time.monotonic() + self._deadline_s, body)
 
     def keep_trial(self, *, key: str, epoch: int) -> None:
         """Make the parameters on trial permanent."""
@@ -339,6 +340,10 @@ class HttpPlant(Plant):
 
     def _offers(self, capability: Capability) -> bool:
         return self._info is not None and capability in self._info.capabilities
+
+    def _require_parameters(self) -> None:
+        if self._info is not None:
+            self._require(Capability.PARAMETERS)
 
     def _require(self, capability: str) -> None:
         if capability not in self.info.capabilities:

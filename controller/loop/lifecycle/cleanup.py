@@ -8,17 +8,17 @@ A run that crashed, or whose plant did not answer at its end, may leave actions 
 as open until all of that is undone.
 """
 
+import time
 from collections.abc import Callable
 from contextlib import closing
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Self
 
+from controller.loop.executor import write_parameters
 from controller.runtime.data_dir import JOURNAL, OPEN, run_directory, run_numbers, settle_run
 from controller.runtime.plant import Plant
 from metrics.errors import PlantError, PlantRefusedError
-from metrics.parameters import Parameters
-from state.action import ApplyParameters
 from state.journal.journal import Journal
 from state.journal.records import DurableState, Trial
 from state.journal.replay import replay
@@ -67,8 +67,8 @@ class Cleanup:
     def undo_tests(self, state: DurableState) -> Self:
         """Undo open probes and an open trial."""
         self.undo_probes(state)
-        if state.trial is not None:
-            self._attempt("parameters back to the last good value", self._roll_back, state.trial, "parameters")
+        if (trial := state.trial or state.failed_rollback) is not None:
+            self._attempt("parameters back to the last good value", self._roll_back, trial, "parameters")
         return self
 
     def undo_probes(self, state: DurableState) -> Self:
@@ -86,9 +86,9 @@ class Cleanup:
 
     def _roll_back(self, trial: Trial, *, key: str, epoch: int) -> None:
         """Take the trial's own values back. Values that IACE did not set stay, and are reported."""
-        rollback = ApplyParameters(key, Parameters.of(trial.previous), trial.own_settings())
-        parameters = rollback.applied_to(self.plant.parameters())
-        self.plant.apply(parameters, key=key, epoch=epoch)
+        rollback = replace(trial.rollback(key, time.time()), is_forced=True)
+        before = write_parameters(self.plant, rollback, key=key, epoch=epoch)
+        parameters = rollback.applied_to(before or rollback.parameters)
         for name, value in parameters.only(trial.previous).items():
             if value != trial.previous[name]:
                 self.messages.append(f"{name} stays at {value:g}, which IACE did not set")
@@ -122,7 +122,7 @@ def leftovers(data_dir: Path) -> list[Leftover]:
         state = replay(DurableState(PhaseMachine(daemon=False)), events)
         started = events[0].data if events else {}
         is_isolating = not state.phase.final and any(map(state.is_isolated, state.nodes))
-        is_open = state.probes or state.intents or state.trial or is_isolating
+        is_open = state.probes or state.intents or state.trial or state.failed_rollback or is_isolating
         if not is_open or not started.get("real_time"):  # a virtual plant has ended with its run
             settle_run(data_dir, number)
         else:

@@ -17,9 +17,10 @@ from controller.config.loader import fingerprint
 from controller.config.policies import assessor, governor_settings
 from controller.config.settings import Config
 from controller.loop.controller import LOST, Connection, Controller
+from controller.loop.executor import ActionExecutor
 from controller.loop.lifecycle import cleanup
 from controller.loop.lifecycle.phase_runner import PhaseRunner
-from controller.loop.lifecycle.plant_identity import note_plant, require_same_plant
+from controller.loop.lifecycle.plant_identity import PLANT_NOTE, note_plant, require_same_plant
 from controller.loop.loop import Loop
 from controller.loop.phases.checks import CHECKED_PHASES
 from controller.loop.phases.common_parts import load_common_parts
@@ -292,6 +293,16 @@ class PlantConnection:
         if state.phase not in CHECKED_PHASES:
             self.console.phase_started(state.phase)
         return runner
+
+    def watch_trial(self) -> None:
+        """Take a trial back while the daemon cannot connect, because that needs only the plant's parameters."""
+        state = self.governor.state
+        if not (state.trial or state.failed_rollback) or self.lease.refused_by:
+            return
+        if self.journal.noted(PLANT_NOTE) == self.system.plant_name:
+            name = f"{self.record.run_id}/{state.epoch}/unconnected"
+            executor = ActionExecutor(self.plant, self.plant_clock, run_id=name, epoch=state.epoch)
+            self.controller.watch_trial(executor, self.follower.decided)
 
     def start(
         self, config: Config, info: PlantInfo, epoch: int, facts: Mapping[str, object], *, recovering: bool = False

@@ -36,7 +36,8 @@ _OUTPUT_MAX = 200  # characters of a program's output in a sentence
 TRIALS = frozenset(  # the events that tell of healing
     {
         *(EventKind.TRIAL_STARTED, EventKind.TRIAL_STEERED, EventKind.TRIAL_KEPT, EventKind.PARAMETERS_RESET),
-        *(EventKind.ROLLBACK_INTENDED, EventKind.ROLLBACK_FAILED),
+        *(EventKind.ROLLBACK_INTENDED, EventKind.ROLLBACK_FAILED, EventKind.ROLLBACK_COMPLETED),
+        *(EventKind.KPIS_VANISHED, EventKind.SILENCE_REVIEWED),
         *(EventKind.HEALING_EXHAUSTED, EventKind.HEALING_UNDONE, EventKind.HEALING_REVIEWED),
     }
 )
@@ -457,6 +458,12 @@ def _measured_text(data: Json) -> str:
     )
 
 
+def _bounds_text(data: Json) -> str:
+    """The values beyond which KPIs have vanished; KeyError if no step was the cause."""
+    sides = ((data["lowest"], "at least"), (data["highest"], "at most"))
+    return ", ".join(f"{name} {side} {value:g}" for values, side in sides for name, value in values.items())
+
+
 def repair_step(step: int, steps: int) -> str:
     """Name a step of a repair: "a repair" if there is only one, else "repair step 1 of 2"."""
     return "a repair" if steps == 1 else f"repair step {step} of {steps}"
@@ -512,6 +519,9 @@ _COMPUTED: Mapping[str, Callable[[Json], str]] = {
     "by_hand": lambda data: by_hand(data.get("by", POLICY)),
     "changed_parameters": lambda data: changes(data["from"], data["to"]),
     "changed_settings": lambda data: ", ".join(data["changed"]),
+    "bounds_text": _bounds_text,
+    "bounds_duration": lambda data: duration(data["for_s"]),
+    "shown_values": lambda data: assignments(data["shown"]),
     "reset_values": lambda data: assignments(data["values"]),
     "check_results": _check_results,
     "symptom": lambda data: symptom_of(data["gravity"], data.get("components") or {}),

@@ -120,6 +120,7 @@ _TRIAL_CHANGES: Mapping[EventKind, Callable[[Mapping[str, Any], float], dict[str
     },
     EventKind.TRIAL_ROLLED_BACK: lambda _, at_s: {"outcome": "rolled_back", "ended_at_s": at_s},
     EventKind.ROLLBACK_FAILED: lambda _, at_s: {"outcome": "rollback_failed", "ended_at_s": at_s},
+    EventKind.ROLLBACK_COMPLETED: lambda _, at_s: {"outcome": "rolled_back", "ended_at_s": at_s},
 }
 
 
@@ -139,7 +140,8 @@ def _trials(events: Iterable[Event]) -> Iterable[TrialSummary]:
         elif event.kind is EventKind.TRIAL_STEERED and (trial := trials.get(data["trial"])):
             trials[trial.trial] = replace(trial, after=dict(data["to"]), steps=trial.steps + 1)
         elif event.kind is EventKind.TRIAL_APPLIED and (trial := trials.get(data["trial"])):
-            trials[trial.trial] = replace(trial, applied_at_s=trial.applied_at_s or event.at_s)
+            after = data.get("shown", trial.after)
+            trials[trial.trial] = replace(trial, after=after, applied_at_s=trial.applied_at_s or event.at_s)
         elif event.kind in _TRIAL_CHANGES and data["trial"] in trials:
             trials[data["trial"]] = replace(trials[data["trial"]], **_TRIAL_CHANGES[event.kind](data, event.at_s))
     return trials.values()

@@ -8,7 +8,6 @@ Source: docs/reference/model.md section 6.
 import math
 from collections.abc import Callable
 
-from metrics.kpi import labels
 from metrics.parameters import Parameters
 from state.healing import Change
 from state.healing.strategy import Need, Outlook, Plan, Situation, Step, Strategy
@@ -16,6 +15,7 @@ from state.healing.trial import OpenTrial
 from state.healing.verdict import Claim, Support
 from state.healing.window import Figures, figures
 from state.journal.records import GRAY_BOX, DurableState
+from state.qecs.declarations import TUNABLE_KPIS
 from state.qecs.expectations import Expectations
 from state.qecs.knowledge import ClusterKnowledge, modelled_environment
 from state.qecs.strategies.supply import supply_need, with_relief
@@ -46,9 +46,13 @@ class ModelValues(Strategy):
         policy = self._cluster.policy.with_approval()
         expectations = Expectations(policy)
         expectations.count(environment, outlook.present, {})
-        best = expectations.best()
+        best = outlook.bounds.confined(outlook.present, expectations.best())
         gain = expectations.penalty(outlook.present) - expectations.penalty(best)
         return Change(GRAY_BOX, best, "the best setting of the model") if gain > policy.min_effect else None
+
+    def may_breach(self, kpi: str) -> bool:
+        """The model weighs its own KPIs against each other, but does not know the owner's."""
+        return kpi in TUNABLE_KPIS
 
     def is_rollback_worse(self, trial: OpenTrial) -> bool:
         """Whether the model expects more of the latest step than of the earlier values."""
@@ -125,8 +129,8 @@ class Steering(ModelValues):
             return None
         if need.breached:
             gain_min = policy.min_effect if expectations.holds(present) else 0.0
-            return steer(expectations, present, gain_min, f"{labels(need.breached)} outside limits")
-        reason = f"{labels(need.heading)} near the limit" if need.heading else "the margins are too small"
+            return steer(expectations, present, gain_min, f"{policy.limits.labels(need.breached)} outside limits")
+        reason = f"{policy.limits.labels(need.heading)} near the limit" if need.heading else "the margins are too small"
         return steer(expectations, present, policy.early_gain / situation.state.trust, reason)
 
 

@@ -6,7 +6,7 @@ from state.healing.strategy import Need, Plan, Situation, Strategy
 from state.healing.trial import OpenTrial
 from state.healing.verdict import Claim, Support
 from state.journal.records import ALPHA, DurableState
-from state.qecs.declarations import COST_KPI, SUPPLY_KPI
+from state.qecs.declarations import COST_KPI, SUPPLY_KPI, TUNABLE_KPIS
 from state.qecs.knowledge import ClusterKnowledge
 
 
@@ -47,6 +47,10 @@ class SupplySteering(Strategy):
         # In a lasting overload the KPIs stay bad, and an α that was raised for them would inflate the supply.
         change = supply.end_relief(present, usual_alpha, situation.assessment) if present.fit_model else None
         return None if change is None else Plan(change, Need(heading=(SUPPLY_KPI,)))
+
+    def may_breach(self, kpi: str) -> bool:
+        """The model weighs its own KPIs against each other, but does not know the owner's."""
+        return kpi in TUNABLE_KPIS
 
     def is_rollback_worse(self, trial: OpenTrial) -> bool:
         """α follows from the burn, whatever the other KPIs do."""

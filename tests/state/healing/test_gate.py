@@ -26,7 +26,7 @@ def forbidding_guard(*, shown=(), durable=(), refused_by=None, parameters=USUAL,
     stage, system = Stage(), ClusterHealing(ClusterPolicy(), 1.5)
     vars(stage).update(shown, now_s=NOW_S)
     tick = Assessed(stage.assessment(), parameters)
-    system.count(tick, doubted=doubted, is_searching=False)
+    system.count(tick, doubted=doubted, trial=None)
     system.note_refusals([Refusal("isolate", refused_by, "n0", 1.0, 0.0, NOW_S)] if refused_by else [])
     refusal = system.forbid(replace(stage.state, **dict(durable)), tick, stopped_by, Need(("gas",)))
     return refusal and refusal.guard

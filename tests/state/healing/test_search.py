@@ -190,5 +190,5 @@ def test_a_supply_problem_gets_alpha_at_its_pace():
     assert until(governed, E.TRIAL_KEPT)["healed"]
     steps = enumerate(pairwise(governed.parameters))
     look_tick, final_tick = (tick for tick, (old, new) in steps if new not in (old, USUAL))
-    assert final_tick - look_tick >= POLICY.alpha_every_s
+    assert final_tick - look_tick >= POLICY.slow_every_s
     assert server.parameters == USUAL | {"alpha": 0.5}

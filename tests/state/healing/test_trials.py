@@ -253,15 +253,15 @@ def test_a_lost_answer_whose_change_shows_is_a_trial(late_s, ticks):
     assert stage.until(E.TRIAL_APPLIED) == ticks
 
 
-@pytest.mark.parametrize(("lambda2", "end", "final"), [(0.4, E.TRIAL_ROLLED_BACK, 0.35), (0.9, E.TRIAL_KEPT, 0.9)])
-def test_a_first_step_that_shows_another_value(lambda2, end, final):
-    """A value that the plant has rounded is rolled back. One far from the step is somebody else's, and stays."""
+@pytest.mark.parametrize("lambda2", [0.4, 0.9, 0.2])
+def test_a_change_after_the_first_step_has_shown_stays(lambda2):
+    """It is somebody else's, however near the step it is, and even if no tick has shown the step."""
     stage = ailing()
     stage.until(E.TRIAL_STARTED)
     stage.plant.parameters = Parameters(lambda1=FIRST_STEP.lambda1, lambda2=lambda2)
     stage.unhealthy = ()
-    stage.until(end)
-    assert stage.plant.parameters.lambda2 == final
+    stage.until(E.TRIAL_KEPT)
+    assert stage.plant.parameters.lambda2 == lambda2
 
 
 def test_a_refused_change_ends_in_the_last_good_value():
@@ -295,15 +295,15 @@ def test_unknown_parameters_fail_a_trial_in_time():
     assert [stage.until(E.ROLLBACK_INTENDED), stage.until(E.ROLLBACK_FAILED)] == [11, 11]
 
 
-@pytest.mark.parametrize(("known_ticks", "ticks"), [(0, 2 + 2 * 5), (7, 11), (response_ticks_max(QUICK) + 5, 11)])
-def test_unknown_kpis_end_a_trial_in_time(known_ticks, ticks):
-    """It is rolled back after twice the window, also if one was full and had been judged without a result."""
+@pytest.mark.parametrize("known_ticks", [0, 7, response_ticks_max(QUICK) + 5])
+def test_unknown_kpis_end_a_trial_in_time(known_ticks):
+    """It is rolled back after 8 s, also if a window was full and had been judged without a result."""
     stage = on_approved_trial(QUICK)
     stage.tick(known_ticks)
     assert stage.of(E.ROLLBACK_INTENDED) == []
     stage.kpis["coherence"] = float("nan")
-    assert stage.until(E.ROLLBACK_INTENDED) == ticks
-    assert reason_of(stage) == "the KPIs were unknown for too long"
+    assert stage.until(E.ROLLBACK_INTENDED) == 8
+    assert reason_of(stage) == "coherence vanished"
 
 
 # --- when nothing is tried
@@ -422,7 +422,7 @@ def test_a_breach_rolls_a_trial_back_in_safe_mode(obeys, end):
     stage.plant.obeys = obeys
     stage.submit(BREACH)
     stage.tick(100)
-    assert (stage.kinds()[-1], stage.phase, stage.state.trial) == (end, Phase.SAFE_MODE, None)
+    assert (len(stage.of(end)), stage.phase, stage.state.trial) == (1, Phase.SAFE_MODE, None)
     assert stage.state.safe_mode == "invariant quorum_holds does not hold"
     assert (stage.plant.parameters == DEFAULT) is obeys
 

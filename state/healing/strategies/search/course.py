@@ -8,6 +8,7 @@ from typing import NamedTuple
 from metrics.parameters import Parameters
 from state.healing import HealingPolicy
 from state.healing.declarations import STEP_FACTOR
+from state.healing.silence import Bounds
 from state.healing.strategies.search.evidence import SearchEvidence
 from state.healing.strategies.search.experience import Experience
 from state.healing.strategies.search.small_steps import (
@@ -44,6 +45,7 @@ class Allowance(NamedTuple):
     credit: float = math.inf  # what a trial's looks may add to the violation, summed over their ticks
     harmful: Parameters | None = None  # values that have made the problem worse
     is_slow_due: bool = True  # whether the slow parameters may change
+    bounds: Bounds = Bounds({}, {})
 
 
 class Reach:
@@ -72,7 +74,7 @@ class Reach:
 
     def step(self, start: Parameters, target: Parameters) -> Parameters:
         """The setting nearest to `target` that one step can reach."""
-        return step_towards(self.policy, start, target)
+        return step_towards(self.policy, start, self.allowance.bounds.confined(start, target))
 
     def steps_between(self, start: Parameters, target: Parameters) -> float:
         """The number of steps from one setting to another."""
@@ -86,7 +88,8 @@ class Reach:
     def may_set(self, setting: Parameters) -> bool:
         """Whether the system has not refused the setting, and nothing like it has done harm."""
         harmful = self.allowance.harmful
-        return setting not in self.refused and (harmful is None or not self.is_near(setting, harmful))
+        is_harmful = harmful is not None and self.is_near(setting, harmful)
+        return setting not in self.refused and self.allowance.bounds.allow(setting) and not is_harmful
 
 
 @dataclass(slots=True, kw_only=True)

@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 import numpy as np
 
-from metrics.observation import Floats
+from metrics.observation import Bools, Floats
 from metrics.parameters import Parameters
 from state.healing import HealingPolicy
 from state.healing.delay import STAY_SAMPLES
@@ -25,6 +25,7 @@ DISTANCE_SHARE = 0.25  # of `min_effect`, that each step away from the earlier v
 HOPE_CHANCE = 0.75  # of a gain, from which a setting is preferred to the earlier values
 REPEATED_TESTS = 4.0  # a search tests more than once, so `level` is divided by this
 SLOW_MARGIN = 0.7  # of the limit of the slow KPI; so far inside it, that rate of change is about 0
+ESTIMATE_SHARE = 0.25  # of its margin, by which the estimate of a KPI that rests on its limit may miss that
 HELP_SHARE = 0.05  # of a trial's gain, that a change of a parameter must make up
 OBVIOUS_SWING_MIN = 0.05  # of the summed losses
 CALM_SAMPLES = 7  # the latest ones, which show how much the KPIs move by themselves
@@ -76,9 +77,11 @@ class SearchEvidence:
     def best(self, earlier: Parameters, settings: Sequence[Parameters]) -> Parameters:
         """The best setting that probably beats the earlier one, or else that; of about equal ones, the nearest."""
         settings = list(dict.fromkeys([earlier, *settings]))
-        penalties = self._penalties(self._experience.outcomes(settings))
+        outcomes = self._experience.outcomes(settings)
+        penalties = self._penalties(outcomes)
         handicaps = DISTANCE_SHARE * self._policy.min_effect * distances(self._policy, settings, earlier)
         is_hopeful = self._chance_of_fall((1.0 - TRIFLE_SHARE) * penalties[:, :1], penalties) >= HOPE_CHANCE
+        is_hopeful &= self._keep_held_limits(outcomes)
         return settings[int(np.argmin(np.where(is_hopeful, penalties.mean(axis=0) + handicaps, np.inf)))]
 
     def candidates(self, policy: HealingPolicy, centre: Parameters, lever: Lever) -> list[Parameters]:
@@ -102,7 +105,8 @@ class SearchEvidence:
     def promising(self, best: Parameters, settings: Sequence[Parameters], payback: float) -> dict[Parameters, float]:
         """What a look at each setting is worth, where that is enough; a gain counts `payback` times, a loss once."""
         settings = list(dict.fromkeys([best, *settings]))
-        penalties = self._penalties(self._experience.outcomes(settings))
+        outcomes = self._experience.outcomes(settings)
+        penalties = self._penalties(outcomes)
         gains = penalties[:, :1] - penalties
         # A look reveals only a part of what is unknown, and nothing of a difference that is lost in the noise.
         noise = np.diff(self._penalties(self._experience.outcomes_by_stay())).std(axis=0).min(initial=1.0)
@@ -110,7 +114,8 @@ class SearchEvidence:
         gains = revealed * gains + (1.0 - revealed) * gains.mean(axis=0)
         worth = np.where(gains > 0.0, payback * gains, gains).mean(axis=0)
         worth_min = max(self._policy.min_effect, WORTH_SHARE * penalties[:, 0].mean())
-        return {settings[index]: float(worth[index]) for index in np.flatnonzero(worth > worth_min)}
+        is_worthwhile = (worth > worth_min) & self._keep_held_limits(outcomes)
+        return {settings[index]: float(worth[index]) for index in np.flatnonzero(is_worthwhile)}
 
     def chance_of_gain(self, old: Parameters, new: Parameters) -> float:
         """The probability that the new setting is better than the old one."""
@@ -213,6 +218,16 @@ class SearchEvidence:
         swing = losses[peak] - max(losses[start:peak].min(), losses[-STAY_SAMPLES:].mean())
         own_movement = np.sqrt(np.mean(np.diff(losses[-CALM_SAMPLES:]) ** 2) * (peak - start))
         return bool(swing > max(OBVIOUS_FACTOR * own_movement, OBVIOUS_SWING_MIN))
+
+    def _keep_held_limits(self, outcomes: Mapping[str, Floats]) -> Bools:
+        """bool[S], whether each setting probably holds all the limits that the first one holds."""
+        breaks = []
+        for target in self._policy.limits.targets.values():
+            if target.name in outcomes:
+                beyond = target.sign * (np.median(outcomes[target.name], axis=0) - target.limit)
+                tolerance = ESTIMATE_SHARE * target.margin
+                breaks.append((beyond[0] <= tolerance) & (beyond > max(0.0, beyond[0] + tolerance)))
+        return np.asarray(~np.any(breaks, axis=0))
 
     def _chance_of_fall(self, old: Floats, new: Floats) -> Floats:
         """The share of the outcomes in which the penalty falls; half of it is the violation, as in `min_effect`."""

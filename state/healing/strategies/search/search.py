@@ -11,7 +11,6 @@ import math
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 
-from metrics.kpi import labels
 from metrics.parameters import Parameters
 from state.healing import Change, HealingPolicy
 from state.healing.declarations import Role
@@ -146,6 +145,22 @@ class Search:
         """Note a setting that the system does not accept."""
         self.reach.refused.add(setting)
 
+    def note_alteration(self, requested: Parameters, shown: Parameters) -> None:
+        """Note that the system has made other values of a step, as by rounding."""
+        self.reach.refused.add(requested)
+        if (course := self._course) is not None:
+            course.intended = shown if course.intended == requested else course.intended
+            course.look = shown if course.look == requested else course.look
+            course.heading = None if course.heading == requested else course.heading
+
+    def note_retreat(self, setting: Parameters) -> None:
+        """Go on from this setting, to which the runner has returned against the search's plan."""
+        if (course := self._course) is not None:
+            course.intended = setting
+            course.heading = None
+            course.is_opening = False
+            self._method = Walk(course)
+
     def forget_refusals(self) -> None:
         """Let the refused settings be tried again, because the system may have refused all for a while."""
         self.reach.refused.clear()
@@ -171,7 +186,7 @@ class Search:
             return None
         self._prepare(present, pauses)
         step = next(self._first_steps(present, levers), None)
-        return None if step is None else Change(SEARCH, step, f"{labels(broken)} outside limits")
+        return None if step is None else Change(SEARCH, step, f"{self._policy.limits.labels(broken)} outside limits")
 
     def prepare_approved(self, present: Parameters, broken: Sequence[str]) -> None:
         """Prepare a trial that a person has approved, together with its first step."""

@@ -5,6 +5,7 @@ from collections.abc import Mapping, Sequence
 from metrics.parameters import Parameters
 from state.healing import Change, HealingPolicy
 from state.healing.before_healing import BeforeHealing
+from state.healing.silence import Bounds
 from state.healing.strategies.search.course import Allowance
 from state.healing.strategies.search.search import Search
 from state.healing.strategies.search.small_steps import Lever, first_guess, step_towards
@@ -48,8 +49,11 @@ class SearchStrategy(Strategy):
         # Healing repeats its own searches, so only parameters that need an approval are worth a further proposal.
         if outlook.attempts > 0 and len(lever) == len(Lever.of(self._policy, present)):
             return None
-        step = step_towards(policy, present, first_guess(policy, present, lever, outlook.attempts))
-        return None if step == present else Change(APPROVED_SEARCH, step, "a search")
+        for attempts in (outlook.attempts, outlook.attempts + 1):  # a bound may block one direction
+            guess = outlook.bounds.confined(present, first_guess(policy, present, lever, attempts))
+            if (step := step_towards(policy, present, guess)) != present:
+                return Change(APPROVED_SEARCH, step, "a search")
+        return None
 
     def prepare_approved(self, situation: Situation) -> None:
         """Let the search also move the parameters that need an approval."""
@@ -106,6 +110,10 @@ class SearchStrategy(Strategy):
         data = event.data
         if event.kind is EventKind.TRIAL_STARTED and state.trial is not None and state.trial.is_search:
             self._search.note_trial(Parameters.of(data["from"]), Parameters.of(data["to"]))
+        elif event.kind is EventKind.TRIAL_APPLIED and "shown" in data and state.trial and state.trial.requested:
+            self._search.note_alteration(Parameters.of(state.trial.requested), Parameters.of(data["shown"]))
+        elif event.kind is EventKind.KPIS_VANISHED and state.trial is not None:
+            self._search.note_retreat(Parameters.of(state.trial.proposed))
         elif event.kind is EventKind.HEALING_UNDONE:
             self._search.forget_healthy_values()
         elif event.kind is EventKind.HEALING_EXHAUSTED and not data.get("unseen"):
@@ -127,4 +135,6 @@ class SearchStrategy(Strategy):
         state, before = situation.state, self._before
         is_slow_due = state.slow_parameter_age_s(situation.now_s) >= self._policy.slow_every_s
         harmful = before.harmful_values(state, situation.now_s)
-        self._search.reach.allowance = Allowance(before.level, before.credit(state), harmful, is_slow_due)
+        start = situation.present if state.trial is None else Parameters.of(state.trial.previous)
+        bounds = Bounds.in_force(state.healing, situation.now_s).including(start)
+        self._search.reach.allowance = Allowance(before.level, before.credit(state), harmful, is_slow_due, bounds)
