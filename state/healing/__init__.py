@@ -10,7 +10,7 @@ from dataclasses import dataclass, field, replace
 from typing import Self
 
 from metrics.parameters import Parameters
-from state.action import Refusal, Reply
+from state.action import Refusal
 from state.governor_inputs import Assessed, Draft, Replied, Unmeasured
 from state.healing.declarations import Limits, Role, Tunable
 from state.nodes.guards.guards import Guard

@@ -14,7 +14,7 @@ from metrics.observation import Capability, Observation
 from metrics.parameters import Parameters
 from state.machine.event import EventKind
 from testbed.cluster.own_systems import TICKS, OwnDesign, OwnSystem
-from testbed.cluster.unfamiliar_runs import REACTION_TICKS, REAL_CLUSTER_HEALING
+from testbed.cluster.unfamiliar_runs import REACTION_TICKS
 from testbed.simulated.loop_stage import LoopStage
 
 VIOLATION_FLOOR = 0.01  # harm is a share of at least this mean violation
@@ -61,8 +61,8 @@ class GovernedSystem(LoopStage):
 
     def __init__(self, system: OwnSystem, **sections: Mapping[str, object]) -> None:
         self.system = system
-        config = loader.load(None, {"healing": REAL_CLUSTER_HEALING, **system.design.declarations(), **sections})
-        config = config.as_program()
+        plant = {"kind": "http", "url": "http://program.invalid", **sections.pop("plant", {})}
+        config = loader.load(None, {"plant": plant, **system.design.declarations(), **sections}).as_program()
         settings = governor_settings(config, dry_run=False, daemon=True)
         super().__init__(_Adapter(system), settings, partial(assessor, config), lambda: float(system.tick))
 
