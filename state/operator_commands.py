@@ -16,6 +16,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import replace
 from typing import Any
 
+from metrics.kpi import KpiStatus
 from metrics.observation import ServiceId
 from metrics.parameters import Parameters
 from metrics.shell_text import iace_command
@@ -24,6 +25,7 @@ from state import action as cmd
 from state.action import Refusal
 from state.governor_inputs import Answer, Assessed, Commanded, Draft, SettingsBrought, known
 from state.healing import Change, HealingPolicy, Trials
+from state.healing.declarations import Role
 from state.journal import records
 from state.journal.records import POLICY, DurableState, ProposalRecord, ProposalStatus
 from state.journal.repair_records import UNDER_WAY, RepairStage
@@ -93,15 +95,39 @@ class ProposalGovernance:
     def _outdated(self, record: ProposalRecord, tick: Assessed) -> str | None:
         """Why the parameters of a proposal can no longer be tried; None if they can."""
         if record.parameters is None or tick.parameters is None:
-            return _changed_since(record, tick)
+            return self._changed_since(record, tick)
         if objection := self._policy.objection(tick.parameters, record.parameters):
             return objection
         if record.direction == records.SUBMITTED:  # a person has chosen them, whatever applies until then
             return None
-        is_broken = self._policy.limits.targets.keys() & set(tick.assessment.unhealthy(trusted=True))
-        if record.direction == records.APPROVED_SEARCH and not is_broken:
+        if record.direction == records.APPROVED_SEARCH and self._limits_hold(tick):
             return "no limit is broken any more"
-        return _changed_since(record, tick)
+        return self._changed_since(record, tick)
+
+    def _limits_hold(self, tick: Assessed) -> bool:
+        """Whether all limits are known to hold. After a restart, or without values, a KPI is unknown for a while."""
+        limits = self._policy.limits
+        # A system need not publish the default KPIs, but one that its owner has declared is missing.
+        absent = tick.assessment.unpublished - {target.name for target in limits.own}
+        verdicts = tick.assessment.trusted_kpis
+        names = (limits.targets.keys() & verdicts.keys()) - absent
+        return bool(names) and all(verdicts[name].persistent is KpiStatus.HEALTHY for name in names)
+
+    def _changed_since(self, record: ProposalRecord, tick: Assessed) -> str | None:
+        """Name the parameters that have changed since the proposal was made; None if none has.
+
+        A slow parameter follows a rule of its own and does not affect the others, so it counts only if the proposal
+        changes it.
+        """
+        current = {} if tick.parameters is None else tick.parameters.as_dict()
+        slow = {parameter.name for parameter in self._policy.parameters if parameter.role is Role.SLOW}
+        ignored = slow.difference(record.parameters or ())
+        changed = [
+            f"{name} is {current[name]:g}, was {value:g}"
+            for name, value in (record.previous or {}).items()
+            if current.get(name, value) != value and name not in ignored
+        ]
+        return f"it is based on parameters that have changed since: {', '.join(changed)}" if changed else None
 
     def advance(self, draft: Draft, tick: Assessed) -> None:
         """End proposals that are overdue or based on outdated parameters; verify settings after some time."""
@@ -171,20 +197,6 @@ def _in_force(record: ProposalRecord) -> bool:
 
 def _decide(draft: Draft, record: ProposalRecord, status: ProposalStatus, actor: str, reason: str) -> None:
     draft.record(EventKind.PROPOSAL_DECIDED, id=record.id, status=status.value, by=actor, reason=reason)
-
-
-def _changed_since(record: ProposalRecord, tick: Assessed) -> str | None:
-    """Name the parameters that have changed since the proposal was made; None if none has.
-
-    α follows the supply automatically and does not affect the couplings, so it counts only if the proposal changes it.
-    """
-    current = {} if tick.parameters is None else tick.parameters.as_dict()
-    changed = [
-        f"{name} is {current[name]:g}, was {value:g}"
-        for name, value in (record.previous or {}).items()
-        if current.get(name, value) != value and (name != records.ALPHA or name in (record.parameters or {}))
-    ]
-    return f"it is based on parameters that have changed since: {', '.join(changed)}" if changed else None
 
 
 def _useless(record: ProposalRecord, tick: Assessed) -> str | None:

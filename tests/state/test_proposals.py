@@ -10,6 +10,7 @@ from metrics.haru.plant_model import Environment
 from metrics.parameters import Parameters
 from state import action as cmd, governor_inputs as inputs
 from state.healing import HealingPolicy
+from state.healing.declarations import Role
 from state.journal import records as proposal_record
 from state.journal.journal import Journal, recover, restored
 from state.journal.records import FORECAST, GRAY_BOX, ProposalStatus
@@ -427,3 +428,16 @@ def test_the_oldest_closed_proposals_are_deleted(monkeypatch):
         write(stage, f"p-{number}")
         decide(stage, f"p-{number}", approve=False)
     assert list(stage.state.proposals) == ["open", *(f"p-{number}" for number in range(21, 30))]
+
+
+@pytest.mark.parametrize(("role", "expected"), [(Role.SLOW, "proposed"), (Role.SEARCHED, "expired")])
+def test_only_a_slow_parameter_may_change_under_a_proposal(role, expected):
+    """Its declaration decides that, and not its name."""
+    declared = tuple(
+        dataclasses.replace(parameter, role=role) if parameter.name == "alpha" else parameter
+        for parameter in BY_HAND.parameters
+    )
+    stage = governing(dataclasses.replace(BY_HAND, parameters=declared))
+    write(stage, previous=IN_FORCE | {"alpha": IN_FORCE["alpha"] + 0.5})
+    stage.tick(2)
+    assert status(stage) == expected
