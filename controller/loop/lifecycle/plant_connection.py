@@ -25,7 +25,7 @@ from controller.loop.phases.common_parts import load_common_parts
 from controller.loop.phases.follower import Surroundings
 from controller.loop.phases.session import Session
 from controller.loop.plant_time import PlantTime
-from controller.loop.plants.factory import make_lease_keeper, make_plant
+from controller.loop.plants.factory import make_lease_keeper, make_machine_lock, make_plant
 from controller.loop.plants.wrappers import BoundedPlant, MeteredPlant, ReadOnlyPlant
 from controller.loop.publisher import Publisher
 from controller.loop.scenario import Scenario
@@ -187,13 +187,15 @@ class PlantConnection:
         config = self.job.config
         served = self.served_plant
         host = None if served is None else served.host
+        name = describe_process("iace govern" if self._is_daemon else "iace run")
         return PlantLease(
             None if self.dry_run else make_lease_keeper(config, host),
             identity=identify(self.job.data_dir),
-            name=describe_process("iace govern" if self._is_daemon else "iace run"),
+            name=name,
             monotonic_s=self.clock.monotonic_s,
             deadline_s=config.plant.deadline_s,
             take_over=self.take_over,
+            machine_lock=None if self.dry_run else make_machine_lock(config, name),
         )
 
     def settings(self, config: Config) -> GovernorSettings:

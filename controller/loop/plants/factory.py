@@ -6,6 +6,7 @@ from pathlib import Path
 from controller.config.settings import Config
 from controller.loop.system_kind import PlantOptions, system_of
 from controller.runtime.clock import VirtualClock
+from controller.runtime.leadership.machine_lock import MachineLock
 from controller.runtime.leadership.plant_lease import LeaseKeeper
 from controller.runtime.plant import Plant
 from metrics.observation import NodeId
@@ -42,3 +43,9 @@ def make_lease_keeper(config: Config, host: object | None = None) -> LeaseKeeper
         ConfigInvalidError: an address or the token file is invalid.
     """
     return system_of(config).make_lease_keeper(host)
+
+
+def make_machine_lock(config: Config, name: str) -> MachineLock | None:
+    """Create the lock on an owner's program for the controller with this display name; None for other systems."""
+    is_program = config.plant.kind == "http" and bool(config.own_kpis)
+    return MachineLock(config.plant.url or "", name) if is_program else None

@@ -7,6 +7,8 @@ wait.
 
 A lost lease is noticed at the next renewal, after `RENEW_S` at most. Until then the plant refuses the old epoch, if it
 supports epochs; otherwise an expired lease is renewed before each action.
+
+An owner's program usually keeps neither leases nor epochs, so its controllers also need the `MachineLock`.
 """
 
 import os
@@ -21,6 +23,7 @@ from pathlib import Path
 from typing import Protocol
 
 from controller.runtime.clock import boot_id
+from controller.runtime.leadership.machine_lock import MachineLock, Rival
 from metrics.errors import NotLeaderError, PlantError, unwritable
 
 FILE = "controller"
@@ -113,12 +116,10 @@ class Holder:
 class PlantHeldError(NotLeaderError):
     """Another controller governs the same system; `holder` names it, and `silent_s` is None if it is unknown."""
 
-    def __init__(self, holder: Holder | str) -> None:
+    def __init__(self, holder: Holder | str, advice: str = "stop it, or take over with --take-over") -> None:
         self.by = str(holder)
         self.silent_s = holder.silent_s if isinstance(holder, Holder) else None
-        super().__init__(
-            f"another controller governs the same system: {holder}; stop it, or take over with --take-over"
-        )
+        super().__init__(f"another controller governs the same system: {holder}; {advice}")
 
 
 class LeaseKeeper(Protocol):
@@ -149,6 +150,7 @@ class PlantLease:
         monotonic_s: this controller's clock, s.
         deadline_s: total time of a request.
         take_over: end another controller's lease at the first attempt.
+        machine_lock: excludes the other controllers of this machine; None if the keeper is enough.
 
     Attributes:
         refused_by: the other controller that had the lease at the latest request; "" if none had.
@@ -163,8 +165,10 @@ class PlantLease:
         monotonic_s: Callable[[], float],
         deadline_s: float,
         take_over: bool = False,
+        machine_lock: MachineLock | None = None,
     ) -> None:
         self._keeper = keeper
+        self._machine_lock = machine_lock
         self._claim = Claim(identity.name, name, 0, LEASE_S)
         self._predecessor = identity.predecessor
         self._monotonic_s = monotonic_s
@@ -185,6 +189,8 @@ class PlantLease:
         with self._lock:
             self._held = False
             self._claim = replace(self._claim, epoch=epoch)
+            if self._machine_lock is not None:
+                self._require_no(self._machine_lock.acquire(take_over=self._take_over))
             self._end_predecessor()
             self._renew(take_over=self._take_over)
             self._held, self._take_over = True, False
@@ -205,6 +211,8 @@ class PlantLease:
         Raises:
             PlantHeldError: another controller has it now.
         """
+        if self._machine_lock is not None and self._machine_lock.taken_by:
+            self._require_no(Rival(self._machine_lock.taken_by))
         if self._monotonic_s() - self._renewed_s < LEASE_S:  # without the lock, which a slow renewal may hold
             return ""
         with self._lock:
@@ -218,13 +226,16 @@ class PlantLease:
             if self._held:
                 self._held = False
                 self._claim = replace(self._claim, ttl_s=0.0)
-                with suppress(PlantHeldError):  # another one has it by now
-                    self._try_to_renew()
+                with suppress(PlantError, PlantHeldError):  # it expires, or another one has it by now
+                    self._renew()
         self.close()
 
     def close(self) -> None:
-        """Close the connection without releasing the lease."""
+        """Close the connection without releasing the lease at the plant, as the end of the process would."""
         with self._lock:
+            if self._machine_lock is not None:
+                self._machine_lock.release()
+                self._machine_lock = None
             if self._keeper is not None:
                 self._keeper.close()
                 self._keeper = None
@@ -237,8 +248,19 @@ class PlantLease:
                 self._keeper.hold(release, self._deadline_s)
             self._predecessor = ""
 
+    def _require_no(self, rival: Rival | None) -> None:
+        """Raise `PlantHeldError` if another controller has the lock of this machine."""
+        if rival is None:
+            return
+        self.refused_by = rival.name
+        if rival.allows_take_over:
+            raise PlantHeldError(rival.name)
+        raise PlantHeldError(rival.name, "stop it; --take-over works only from its own account, or as root")
+
     def _try_to_renew(self) -> str:
         try:
+            if self._machine_lock is not None:
+                self._require_no(self._machine_lock.renew())
             self._renew()
         except PlantError as error:
             return f"it is unknown whether another controller governs the same system: {error}"
@@ -254,5 +276,7 @@ class PlantLease:
                 self._keeper.hold(self._claim, self._deadline_s, take_over=take_over)
         except PlantHeldError as held:
             self.refused_by = held.by
+            if self._machine_lock is not None:  # a controller that only waits must not exclude the next one
+                self._machine_lock.release()
             raise
         self._renewed_s, self.refused_by = requested_s, ""
