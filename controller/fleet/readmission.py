@@ -43,6 +43,7 @@ class ReadmissionProcess(BackgroundProcess):
             "kind": balancer.kind,
             "settings": balancer.model_dump_json(),
             "function": "controller.fleet.release:readmit_due",
+            "check": "controller.fleet.left_servers:are_all_back",
             "data_dir": "" if data_dir is None else str(data_dir.absolute()),
             "holder": holder,
             "epoch": 0,
