@@ -26,6 +26,7 @@ from state.journal.records import UNDO, DurableState
 
 FILE = "trial.json"  # in the directory of a controller's journal
 FILE_VERSION = 1
+_LAST_LOOK_S = 1.0  # for each request while the controller stops
 _ACCESS = {"kind", "url", "user", "headers", "token_file", "password_file", "connect_s", "deadline_s"}
 
 
@@ -48,6 +49,8 @@ class TrialProcess(BackgroundProcess):
         access = config.plant.model_dump(include=_ACCESS, exclude_none=True)
         access |= {setting: str(value.absolute()) for setting, value in access.items() if isinstance(value, Path)}
         self._head = {VERSION_KEY: FILE_VERSION, "plant": access, "kpis": config.own_kpis, "command": command}
+        self._access = access
+        self._file = file
         self._name = name
         self._trial: dict[str, Any] | None = None
         self._is_written = False
@@ -81,10 +84,29 @@ class TrialProcess(BackgroundProcess):
             self.ensure_running()
 
     def close(self) -> None:
-        """Let the process start its work."""
+        """Let the process start its work, or end if the earlier values are back."""
         with self._calls:
+            if self._is_rolled_back():
+                self._trial = None
+                self._write_file({**self._head, "trial": None})
+                self._send()
             self._hand_over()
             self._trial = None  # so that `keep_alive` starts no further process
+
+    def _is_rolled_back(self) -> bool:
+        """Whether none of the trial's values applies, or can still take effect.
+
+        A controller that stops rolls its trial back, but journals no end of it. The system is often stopped next, so
+        the process could no longer find out that nothing is left.
+        """
+        if self._trial is None or not self._trial["is_applied"]:
+            return False
+        access = self._access | {"connect_s": _LAST_LOOK_S, "deadline_s": _LAST_LOOK_S}
+        left = {**self._head, "plant": access, "trial": self._trial}
+        try:
+            return not LeftTrial(self._file, left).roll_back(dry_run=True)
+        except IaceError:
+            return False
 
     def _message(self) -> Mapping[str, Any] | None:
         if self._trial is None:

@@ -8,8 +8,8 @@ needed. The controller writes a line whenever it has drained or readmitted a ser
 readmit the others; an empty line means that there are none. The process needs no journal, no configuration and no space
 on the disk.
 
-`background_process.py` starts it. It ends early if another controller takes over,
-or if `iace release` has readmitted its servers.
+`background_process.py` starts it. It ends early if another controller takes over, if `iace release` has readmitted its
+servers, or if the `check` that the message names finds nothing left to undo. It gives up on a system that is gone.
 """
 
 import os
@@ -28,6 +28,9 @@ CHECK_S = 1.0  # interval at which it checks that file, once its controller has 
 ENDING_S = 3.0  # for which a killed controller may still hold its lock, after its pipe was closed
 RETRY_S = 5.0  # after a failed attempt
 GIVE_UP_S = 3600.0  # after the last time limit, since the load balancer seems to be gone
+GONE_S = 300.0  # for which nothing listens at the system's address, before that counts as more than a restart
+LOOK_S = 10.0  # between two checks of what is left, while nothing is due
+LOOKS_REQUIRED = 2  # in a row, since a drain may still be under way, and a reload may hide a server for a moment
 
 
 def main() -> None:
@@ -36,11 +39,10 @@ def main() -> None:
     if not message:
         return
     import json  # noqa: PLC0415 - as the module's docstring says
-    from pkgutil import resolve_name  # noqa: PLC0415 - the same
 
     left = json.loads(message)
     sys.path[:] = left["import_path"]
-    returns = return_times(left, time.time())
+    ended_s = time.time()
     handle = -1
     with suppress(OSError):
         handle = os.open(left["file"], os.O_RDONLY)  # can still be read after the data directory is removed
@@ -48,20 +50,94 @@ def main() -> None:
     unlocked_s = time.monotonic() + ENDING_S
     while is_governed(left["file"]) and time.monotonic() < unlocked_s:
         time.sleep(CHECK_S / 10)
-    give_up_s = max(returns.values()) + GIVE_UP_S
-    next_s = min(returns.values())
-    while returns and time.time() < give_up_s:
-        if not _wait_until(next_s, left["file"], handle):
+    undo = Undo(left, ended_s)
+    while undo.returns and _wait_until(undo.next_s, left["file"], handle):
+        undo.step(time.time())
+
+
+class Undo:
+    """Undoes what a controller has left when it ended at `ended_s`. All times are times of day.
+
+    Attributes:
+        returns: what is left, with the times at which it is due; empty once the process may end.
+        next_s: the time of the next step.
+    """
+
+    def __init__(self, left: Mapping[str, Any], ended_s: float) -> None:
+        self.returns = return_times(left, ended_s)
+        self._left = left
+        self._give_up_s = max(self.returns.values()) + GIVE_UP_S
+        self._absent_since_s: float | None = None  # since when nothing has listened at the system's address
+        self._idle_looks = 0
+        self._schedule(ended_s, retry_s=0.0)
+
+    def step(self, now_s: float) -> None:
+        """Undo what is due, or else check whether anything is left."""
+        if min(self.returns.values()) > now_s:
+            self._look(now_s)
+        else:
+            self._attempt(now_s)
+            is_gone = self._absent_since_s is not None and now_s - self._absent_since_s >= GONE_S
+            if now_s >= self._give_up_s:
+                self._give_up(float("inf"))
+            elif is_gone or self._is_removed():
+                self._give_up(now_s)  # the system may be back before a later time limit
+        self._schedule(now_s, retry_s=RETRY_S)
+
+    def _schedule(self, now_s: float, *, retry_s: float) -> None:
+        due_s = min(self.returns.values(), default=now_s)
+        self.next_s = now_s + retry_s if due_s <= now_s else min(due_s, now_s + LOOK_S)
+
+    def _look(self, now_s: float) -> None:
+        """End if the servers are back, or if IACE was removed and its load balancer does not answer."""
+        if "check" not in self._left:
             return
+        is_undone = self._call("check", now_s)
+        is_idle = self._is_removed() if is_undone is None else is_undone
+        self._idle_looks = self._idle_looks + 1 if is_idle else 0
+        if self._idle_looks >= LOOKS_REQUIRED:
+            # This removes IACE's marks, so that an operator's next drain is not taken for one of its own.
+            self.returns = dict.fromkeys(self.returns, now_s)
+            self._attempt(now_s)
+            self.returns = {}
+
+    def _attempt(self, now_s: float) -> None:
+        returns = self._call("function", now_s)
+        if returns is not None:
+            self.returns = dict(returns)
+
+    def _give_up(self, until_s: float) -> None:
+        """Forget what is due until a time. The data directory still has it, for `iace release` and the next start."""
+        if overdue := [name for name, due_s in self.returns.items() if due_s <= until_s]:
+            _log(f"gave up undoing its changes to {', '.join(overdue)}; once the system is back, run: iace release")
+        self.returns = {name: due_s for name, due_s in self.returns.items() if due_s > until_s}
+
+    def _call(self, key: str, now_s: float) -> Any:  # noqa: ANN401 - that of the function
+        """Call a function that the message names; None if it fails."""
+        from pkgutil import resolve_name  # noqa: PLC0415 - as the module's docstring says
+
         try:
-            returns = dict(resolve_name(left["function"])(left, returns))
+            result = resolve_name(self._left[key])(self._left, self.returns)
         except Exception as error:  # noqa: BLE001 - whatever it is, such as too little memory, may be over soon
-            _log(f"what IACE has left behind could not be undone: {error!r}")
-        next_s = min(returns.values(), default=0.0)
-        if next_s <= time.time():
-            if not os.path.exists(left["file"]):  # noqa: PTH110 - pathlib is not imported
-                return  # IACE was removed, and the load balancer does not answer
-            next_s = time.time() + RETRY_S
+            if key == "function":
+                _log(f"what IACE has left behind could not be undone: {error!r}")
+            if not _is_absent(error):
+                self._absent_since_s = None
+            elif self._absent_since_s is None:
+                self._absent_since_s = now_s
+            return None
+        self._absent_since_s = None
+        return result
+
+    def _is_removed(self) -> bool:
+        return not os.path.exists(self._left["file"])  # noqa: PTH110 - pathlib is not imported
+
+
+def _is_absent(error: BaseException | None) -> bool:
+    """Whether an error comes from an address at which nothing listens. A system that hangs or refuses still exists."""
+    while error is not None and not isinstance(error, ConnectionRefusedError | FileNotFoundError):
+        error = error.__cause__ or error.__context__
+    return error is not None
 
 
 def return_times(left: Mapping[str, Any], ended_s: float) -> dict[str, float]:

@@ -84,3 +84,15 @@ def test_values_that_are_not_on_trial_stay(scene, why):
     scene.process.update(scene.state)
     scene.process.close()
     assert (release("--all"), scene.plant.parameters()) == (0, scene.tried)
+
+
+@pytest.mark.parametrize(("is_applied", "is_left"), [(True, False), (False, True)])
+def test_nothing_is_left_after_a_stop_that_has_rolled_back(scene, tmp_path, is_applied, is_left):
+    """The process ends with its controller, unless a step that has not shown yet may still take effect."""
+    scene.state.trial.applied = is_applied
+    scene.process.update(scene.state)
+    until(find)
+    scene.plant.apply(scene.before, key="us/stop", epoch=1)
+    scene.process.close()
+    assert bool(list(left_trial.left_trials(tmp_path / "data"))) == is_left
+    until(lambda: bool(find()) == is_left)

@@ -13,7 +13,7 @@ from server_records import with_isolations
 
 from controller.config import loader as configuration
 from controller.fleet.readmission import ReadmissionProcess
-from controller.runtime.readmission_process import RELEASED, return_times
+from controller.runtime.readmission_process import RELEASED, Undo, return_times
 from state.journal.records import DurableState, NodeRecord
 from state.machine.state_machine import PhaseMachine
 from testbed.real.background_processes import end, find
@@ -188,3 +188,50 @@ def test_servers_return_soon_after_the_end():
         "web3": 8200.0,
         "web4": 1300.0,
     }
+
+
+class Left:
+    """The work of the process, on a clock of the test's, for a controller that has isolated web1 until much later."""
+
+    def __init__(self, directory):
+        self.process = started(directory, limit_s=600.0)
+        self.file = directory / "balancer.json"
+        self.ended_s = time.time()
+        self.undo = Undo({**self.process._message(), "file": str(self.file)}, self.ended_s)
+
+    def ends_within(self, seconds):
+        while self.undo.returns and self.undo.next_s <= self.ended_s + seconds:
+            self.undo.step(self.undo.next_s)
+        return not self.undo.returns
+
+
+@pytest.mark.parametrize("state", ["in", "held", "gone"])
+def test_the_process_ends_once_nothing_is_left_to_readmit(tmp_path, state):
+    """An operator has readmitted the server, has taken it over, or has removed it."""
+    left = Left(tmp_path)
+    assert not left.ends_within(30)
+    web1 = tmp_path / "servers" / "web1"
+    web1.unlink() if state == "gone" else web1.write_text(state)
+    assert left.ends_within(50)
+    assert state == "gone" or server(tmp_path) == state
+
+
+def test_a_drain_that_lands_after_the_end_is_not_forgotten(tmp_path):
+    """One look at a server in service does not end the process."""
+    left = Left(tmp_path)
+    (tmp_path / "servers" / "web1").write_text("in")
+    assert not left.ends_within(10)
+    (tmp_path / "servers" / "web1").write_text("isolated")
+    assert not left.ends_within(50)
+    assert server(tmp_path) == "isolated"
+
+
+@pytest.mark.parametrize(("is_removed", "is_away"), [(True, True), (True, False), (False, True)])
+def test_it_ends_early_only_without_both_its_data_and_its_balancer(tmp_path, is_removed, is_away):
+    """Otherwise the readmission is still due."""
+    left = Left(tmp_path)
+    if is_removed:
+        left.file.unlink()
+    if is_away:
+        (tmp_path / "servers" / "away").touch()
+    assert left.ends_within(40) == (is_removed and is_away)
