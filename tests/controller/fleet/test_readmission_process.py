@@ -6,17 +6,20 @@ import signal
 import subprocess
 import sys
 import time
+from contextlib import closing
 from pathlib import Path
 
 import pytest
 from server_records import with_isolations
 
+from controller.balancers.kind import Mark
 from controller.config import loader as configuration
 from controller.fleet.readmission import ReadmissionProcess
 from controller.runtime.readmission_process import RELEASED, Undo, return_times
 from state.journal.records import DurableState, NodeRecord
 from state.machine.state_machine import PhaseMachine
 from testbed.real.background_processes import end, find
+from testbed.real.haproxy_stage import BACKEND, HAProxyStage
 from testbed.real.waiting import until
 
 pytestmark = pytest.mark.process
@@ -235,3 +238,33 @@ def test_it_ends_early_only_without_both_its_data_and_its_balancer(tmp_path, is_
     if is_away:
         (tmp_path / "servers" / "away").touch()
     assert left.ends_within(40) == (is_removed and is_away)
+
+
+@pytest.mark.parametrize(("event", "ends_s"), [("nothing", 300), ("readmitted", 20), ("restarted", 20), ("gone", 310)])
+def test_the_process_follows_what_happens_at_haproxy(tmp_path, need_programs, event, ends_s):
+    """A drain that HAProxy still has is undone at its time; the process ends sooner if there is none."""
+    need_programs("haproxy")
+    with HAProxyStage(tmp_path) as stage, closing(stage.actuator()) as actuator:
+        (balancer,), node = stage.balancers, stage.nodes[0]
+        fleet = {"actuator": {"kind": "haproxy", "sockets": [str(balancer.socket)], "backend": BACKEND}}
+        config = configuration.load(None, {"plant": {"kind": "fleet"}, "fleet": fleet})
+        actuator.isolate(node, Mark("us/1", 0, time.time() + 600.0), 10.0)
+        state = DurableState(PhaseMachine(daemon=True))
+        state.nodes[node] = NodeRecord(0.0, until_s=600.0)
+        with_isolations(state)
+        process = ReadmissionProcess(config, tmp_path / "balancer.json", command="iace release --all", holder="us")
+        process.update(state, now_s=0.0)
+        if event == "readmitted":
+            stage.enable_manually(node)
+        elif event == "restarted":
+            stage.restart()
+        elif event == "gone":
+            balancer.stop()
+        ended_s = now_s = time.time() - ends_s  # so that the last step is due now
+        undo = Undo({**process._message(), "file": str(tmp_path / "balancer.json")}, ended_s)
+        while undo.returns and now_s < ended_s + 400:
+            now_s = undo.next_s
+            undo.step(now_s)
+        assert now_s - ended_s == pytest.approx(ends_s, abs=1.0)
+        if event != "gone":
+            assert (stage.serves(node), dict(actuator.marks(10.0))) == (True, {})
