@@ -68,7 +68,7 @@ groups:
           severity: 'critical'
           scope: 'controller'
         annotations:
-          summary: 'Several controllers believe that they may act on the same servers.'
+          summary: 'Several controllers believe that they may act on the same system.'
           description: '{{ $value | printf "%.0f" }} controllers of job {{ $labels.job }}{{ with $labels.plant }} at plant {{ . }}{{ end }} believe that they lead.'
           command: 'iace explain IaceTwoLeaders'
           runbook_url: 'http://{{ with query `sort_desc(up{job="iace"})` }}{{ . | first | label "instance" }}{{ else }}127.0.0.1:8470{{ end }}/runbooks/IaceTwoLeaders.md'
@@ -163,7 +163,7 @@ groups:
           severity: 'critical'
           scope: 'controller'
         annotations:
-          summary: 'The controller is in SAFE_MODE: it observes and changes nothing.'
+          summary: 'The controller is in SAFE_MODE: it observes, and starts no new action.'
           description: '{{ $labels.instance }} is in SAFE_MODE.'
           command: 'iace explain IaceSafeMode'
           runbook_url: 'http://{{ $labels.instance }}/runbooks/IaceSafeMode.md'
@@ -207,7 +207,7 @@ groups:
           severity: 'critical'
           scope: 'plant'
         annotations:
-          summary: 'The governed cluster, or the source of the measurements, does not answer the controller.'
+          summary: 'The governed system, or the source of the measurements, does not answer the controller.'
           description: '{{ $labels.instance }} has got no measurements for 30 seconds, or keeps losing them.'
           command: 'iace explain IacePlantDown'
           runbook_url: 'http://{{ $labels.instance }}/runbooks/IacePlantDown.md'
@@ -899,9 +899,35 @@ groups:
           scope: 'controller'
         annotations:
           summary: 'The parameters of a trial could not be rolled back.'
-          description: '{{ $labels.instance }} could not restore the last good parameters at the plant.'
+          description: '{{ $labels.instance }} could not restore the last good parameters, so the values of a trial may still apply.'
           command: 'iace explain IaceRollbackFailed'
           runbook_url: 'http://{{ $labels.instance }}/runbooks/IaceRollbackFailed.md'
+      - alert: IaceProposalWaiting
+        expr: |-
+          max by (job, instance, plant, about) (iace_problem{job="iace",alert="IaceProposalWaiting"})
+        for: 0s
+        keep_firing_for: 1m
+        labels:
+          severity: 'warning'
+          scope: 'controller'
+        annotations:
+          summary: 'A trial of parameters waits for approval.'
+          description: '{{ $labels.instance }} waits for: iace proposals approve {{ $labels.about }} --reason TEXT'
+          command: 'iace explain IaceProposalWaiting'
+          runbook_url: 'http://{{ $labels.instance }}/runbooks/IaceProposalWaiting.md'
+      - alert: IaceKpiUnknown
+        expr: |-
+          max by (job, instance, plant, about) (iace_problem{job="iace",alert="IaceKpiUnknown"})
+        for: 0s
+        keep_firing_for: 1m
+        labels:
+          severity: 'warning'
+          scope: 'plant'
+        annotations:
+          summary: 'A KPI of your own cannot be read.'
+          description: '{{ $labels.instance }} cannot read {{ $labels.about }}, so it verifies no trial.'
+          command: 'iace explain IaceKpiUnknown'
+          runbook_url: 'http://{{ $labels.instance }}/runbooks/IaceKpiUnknown.md'
   - name: iace-stores
     rules:
       - alert: IaceStoreBacklog

@@ -14,8 +14,11 @@ from typing import Any, NamedTuple, Protocol
 from metrics.assessment import Assessment
 from metrics.export.snapshot import ExportSnapshot
 from metrics.kpi import CATALOGUE, EVERY_KPI, Kpi, KpiStatus
-from state.journal.records import NodeStatus
-from state.machine.event import BEFORE_GOVERNING, Phase
+from state.healing import HealingPolicy
+from state.journal.records import DurableState, NodeStatus, ProposalStatus
+from state.machine.event import BEFORE_GOVERNING, EventKind, Phase
+from state.nodes.guards.guards import Guard
+from state.nodes.isolation import Mode
 from state.problems.problem import Condition, ProblemKind, SubjectKind, Wait
 from state.problems.server_conditions import BLOCKED
 from state.problems.service_conditions import BAD
@@ -25,7 +28,10 @@ Matches = Iterable[Mapping[str, Any]]  # the figures of each
 
 GATHERING_S = 120.0  # time after a start in which missing measurements are no problem
 CONFIRMED_S = 30.0  # time after which a server that was bad from the start has been confirmed
+UNREADABLE_S = 30.0  # for which a declared KPI has had no value; an idle second often leaves a percentile undefined
 STORM = "IaceStorm"
+KPI_UNKNOWN = "IaceKpiUnknown"
+PROPOSAL_WAITING = "IaceProposalWaiting"
 LEDGER_DAMAGED = "IaceLedgerDamaged"
 LEDGER_INCIDENT = "ledger"
 CLUSTER = ""  # the name of a QECS cluster as a service
@@ -50,6 +56,14 @@ class ControllerStatus(Protocol):
     @property
     def decided(self) -> Status:
         """What the governor has decided about servers and services."""
+
+    @property
+    def durable(self) -> DurableState:
+        """Has the trials and proposals."""
+
+    @property
+    def healing(self) -> HealingPolicy:
+        """Has the declared parameters."""
 
     @property
     def assessment(self) -> Assessment | None:
@@ -93,6 +107,8 @@ class LiveStatus(NamedTuple):
     is_gathering: bool  # whether the daemon has just started, so that missing measurements are no problem yet
     down_s: float  # for how long the plant has not answered, in all
     unjudged_s: float  # for how long no server could be judged, although some get requests
+    read_s: float  # the time of the latest readings
+    unknown_since_s: Mapping[str, float]  # since when they have had no value for a declared KPI, by its name
     increase: Callable[[str, float, float], float]  # of a counter, from its name, its value, and the period in seconds
 
 
@@ -110,6 +126,7 @@ class ControllerConditions:
         self._down_s = 0.0
         self._unjudged_s = 0.0
         self._healthy_s: dict[str, float] = {}  # when each KPI was first healthy
+        self._unknown_since_s: dict[str, float] = {}  # the first of the latest readings without a value, by KPI
 
     def find(self, status: ControllerStatus, metrics: ExportSnapshot, now_s: float) -> Iterator[Condition]:
         """Take in the daemon's status, and yield its conditions."""
@@ -155,6 +172,11 @@ class ControllerConditions:
             for name, verdict in assessment.kpis.items():
                 if verdict.persistent is KpiStatus.HEALTHY:
                     self._healthy_s.setdefault(name, now_s)
+            self._unknown_since_s = {
+                name: self._unknown_since_s.get(name, self._tick_s)
+                for name, verdict in assessment.kpis.items()
+                if verdict.status is KpiStatus.UNKNOWN and name in status.catalogue and status.catalogue[name].is_own
+            }
         is_gathering = self._judged_s is None and running_s < GATHERING_S
         if self._judged_s is None and any(metrics.nodes.get(node_status.value) for node_status in _JUDGED):
             self._judged_s = now_s
@@ -168,7 +190,16 @@ class ControllerConditions:
             return self._counters.setdefault(name, _Counter(now_s)).increase(value, window_s, now_s)
 
         return LiveStatus(
-            status, metrics, tick_age_s, running_s, is_gathering, self._down_s, self._unjudged_s, increase
+            status,
+            metrics,
+            tick_age_s,
+            running_s,
+            is_gathering,
+            self._down_s,
+            self._unjudged_s,
+            self._tick_s,
+            self._unknown_since_s,
+            increase,
         )
 
 
@@ -296,8 +327,33 @@ def _healing_failed(now: LiveStatus) -> Matches:
 
 
 def _rollback_failed(now: LiveStatus) -> Matches:
-    counts = _trials(now, "rollback_failed", _ROLLBACK_WINDOW_S)
-    return [{"subject": parameter} for parameter, count in counts.items() if count]
+    """The counters name the parameters, but begin anew with each process, and forget a failure that lasts."""
+    parameters = [name for name, count in _trials(now, "rollback_failed", _ROLLBACK_WINDOW_S).items() if count]
+    safe_mode = now.status.safe_mode
+    has_lasted = safe_mode is not None and safe_mode.cause == EventKind.ROLLBACK_FAILED
+    return _when(bool(parameters) or has_lasted, parameters=", ".join(parameters) or "the parameters")
+
+
+def _unknown_kpis(now: LiveStatus) -> Matches:
+    declared = {name for name, kpi in now.status.catalogue.items() if kpi.is_own}
+    has_others = declared > now.unknown_since_s.keys()
+    for name, since_s in now.unknown_since_s.items():
+        # Only readings count, since a source that is down has its own alert.
+        if now.read_s - since_s >= UNREADABLE_S:
+            # A service without requests may lack a KPI every night.
+            yield {"subject": name, "since_s": since_s, "has_others": has_others, "comes_and_goes": True}
+
+
+def _waiting_proposals(now: LiveStatus) -> Matches:
+    """A match for each proposal of values that IACE may not try unasked. It tries the others by itself."""
+    status = now.status
+    if status.held_by or Guard.DRY_RUN in status.decided.stopped_by:  # an approval would start nothing
+        return
+    for proposal in status.durable.proposals.values():
+        if proposal.status is ProposalStatus.PROPOSED and proposal.parameters:
+            modes = {parameter.name: parameter.mode for parameter in status.healing.parameters}
+            if Mode.APPROVE in map(modes.get, proposal.parameters):
+                yield {"subject": proposal.id, "proposal": proposal, "since_s": status.unix_s(proposal.written_s)}
 
 
 def _missing_sources(now: LiveStatus) -> Matches:
@@ -405,6 +461,8 @@ CHECKS: Mapping[str, Callable[[LiveStatus], Matches]] = {
     "IaceHealingFailed": _healing_failed,
     "IaceHealingExhausted": lambda now: _when(now.metrics.healing_exhausted, concerns=(CLUSTER,), comes_and_goes=True),
     "IaceRollbackFailed": _rollback_failed,
+    PROPOSAL_WAITING: _waiting_proposals,
+    KPI_UNKNOWN: _unknown_kpis,
     "IaceRepairProgramFailed": _failed_programs,
     "IaceEvidenceMissing": _unseen,
     STORM: _storm,

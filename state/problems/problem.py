@@ -87,6 +87,10 @@ class ProblemKind(Protocol):
     def needs_decision(self) -> bool:
         """Whether it leaves a decision to a person, which no other alert does for it."""
 
+    @property
+    def is_about_readings(self) -> bool:
+        """Whether only current readings can show that its problem has ended, although it is one of the controller."""
+
 
 def is_covered(alert: str, known_alerts: Iterable[str], kinds: Mapping[str, ProblemKind]) -> bool:
     """Return whether operators who know some alerts have no reason to act differently because of another one."""

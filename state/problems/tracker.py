@@ -232,7 +232,8 @@ class Problems:
         keys = [condition.key]
         if condition.kind.is_measured:
             keys += map(SubjectKind.SERVER.key, condition.servers)
-        if condition.kind.is_measured and not is_judging:
+        is_about_readings = bool(condition.alert) and self._kinds[condition.alert].is_about_readings
+        if (condition.kind.is_measured or is_about_readings) and not is_judging:
             may_last = problem.gone_s is None  # a restart of IACE is no reason to doubt an end that was measured
         else:
             # An end that was measured for long enough keeps its date, although its message may wait for a relapse.

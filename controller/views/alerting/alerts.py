@@ -8,11 +8,11 @@ from __future__ import annotations
 
 import tomllib
 from collections.abc import Collection, Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field, replace
 from enum import StrEnum
 from functools import cache
 from pathlib import Path
-from typing import TYPE_CHECKING, TypedDict
+from typing import TYPE_CHECKING, Any, TypedDict
 
 from controller.runtime import shipped_files
 from controller.views.report.event_text import Vocabulary, named, refused_action
@@ -87,6 +87,8 @@ class Alert:
         needs: "attention" if a person should look at a warning soon, or "decision" if IACE waits for one.
         recovery: what is true after its end, unless it is about a server or a service.
         scope: the label by which Alertmanager silences such a rule; "plant" while nothing is measured.
+        is_about_readings: whether its problem stays open while IACE has no current readings.
+        program: the texts that differ for an owner's program, which has no servers, by their field.
     """
 
     name: str
@@ -105,6 +107,12 @@ class Alert:
     needs: str = ""
     recovery: str = "{alert} no longer applies"
     scope: str = "plant"
+    is_about_readings: bool = False
+    program: Mapping[str, Any] = field(default_factory=dict, hash=False)
+
+    def for_program(self) -> Alert:
+        """The alert with its texts for an owner's program."""
+        return replace(self, **self.program)
 
     @property
     def urgency(self) -> Urgency:

@@ -39,6 +39,7 @@ class Description:
         explanation: why its server or group is, or is not, isolated.
         services: the first of those that it concerns.
         sentences: the latest events of its server, oldest first; only once the problem has ended.
+        in_force: the open trial with its values; "" if there is none.
     """
 
     condition: Condition
@@ -47,6 +48,7 @@ class Description:
     explanation: ExplanationFields = field(default_factory=ExplanationFields)
     services: Sequence[ServiceFields] = ()
     sentences: Sequence[str] = ()
+    in_force: str = ""
 
     @property
     def service(self) -> ServiceFields | None:
@@ -87,7 +89,7 @@ def beginning_lines(daemon: Describer, conditions: Sequence[Condition], *, anony
         to_do = wordings[0].to_do
     if to_do and "iace " not in to_do:
         to_do += f". More: {more}"
-    return [*lines, to_do]
+    return [*lines, *_in_force(descriptions), to_do]
 
 
 def end_lines(daemon: Describer, notices: Sequence[Notice], slow_times: SlowTimes | None = None) -> list[str]:
@@ -138,7 +140,12 @@ def end_lines(daemon: Describer, notices: Sequence[Notice], slow_times: SlowTime
     services = _services([descriptions[notice.condition.key] for notice in notices[:DESCRIBED_MAX]])
     reservation = [UNCONFIRMED_END] if any(map(blind_spot, services)) else []
     without_figures = [service for service in services if SubjectKind.SERVICE.key(service["service"]) not in speeds]
-    return [*lines, *reservation, *map(headline, without_figures)]
+    return [*lines, *reservation, *map(headline, without_figures), *_in_force(descriptions.values())]
+
+
+def _in_force(descriptions: Iterable[Description]) -> list[str]:
+    """A line on the open trial, if there is one. Its values may be the cause of any problem, or of its end."""
+    return [description.in_force for description in descriptions if description.in_force][-1:]
 
 
 def _harm(pages: Iterable[Page]) -> list[str]:

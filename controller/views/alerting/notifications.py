@@ -223,7 +223,8 @@ class Notifier:
             messages = [self._message(group) for group in groups[:DESCRIBED_MAX]]
             if is_summary:
                 patterns = []
-                message = _summary(messages, len(groups))
+                in_force = self._source.describe(notices[0].condition, has_ended=True).in_force
+                message = _summary(messages, len(groups), in_force)
             else:
                 patterns = self._repeats.patterns_of(notices, now_s)[:DESCRIBED_MAX]
                 message = self._with_patterns(messages[0], patterns, settings)
@@ -459,10 +460,11 @@ def _silence_text(repetition: Repetition) -> str:
     return f"IACE reports this again in {pause} if it goes on, or sooner if an incident lasts longer or is more urgent"
 
 
-def _summary(messages: Sequence[Message], count: int) -> Message:
-    """One message instead of too many."""
+def _summary(messages: Sequence[Message], count: int, in_force: str = "") -> Message:
+    """One message instead of too many; `in_force` is the line on an open trial, or empty."""
     more = [f"and {count - len(messages)} more"] if count > len(messages) else []
     lines = [f"{count} more problems have begun or ended:", *(message.lines[0] for message in messages), *more]
+    lines += filter(None, [in_force])
     severities = (
         Severity(message.fields["severity"]) for message in messages if message.fields["status"] != "resolved"
     )

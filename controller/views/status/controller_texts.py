@@ -3,21 +3,22 @@
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
-from controller.views.alerting.alerts import Wording, by_name, kpi_title, safe_mode_exit, wrong_side
-from controller.views.report.event_text import failed_program_text, named, times
+from controller.views.alerting.alerts import Alert, Wording, by_name, kpi_title, safe_mode_exit, wrong_side
+from controller.views.report.event_text import assignments, failed_program_text, named, times
 from controller.views.report.likely_cause import likely_cause, remedy
 from controller.views.status.daemon_status import DaemonStatus, safe_mode_text
+from controller.views.status.in_force import in_force
 from metrics.kpi import CATALOGUE
 from metrics.number_text import counted, percent, quantity
 from metrics.shell_text import iace_command
 from metrics.store.sqlite import BYTES_A_MIB
-from state.journal.records import ProposalStatus
+from state.journal.records import APPROVED_SEARCH, ProposalStatus
 from state.machine.event import BEFORE_GOVERNING, EventKind
 from state.problems.problem import Condition, SubjectKind
 
 Figures = Mapping[str, Any]
 
-_WITHOUT_NODES = "Find out what changed in the cluster when this began: `{history}` shows the course"
+_WITHOUT_NODES = "Find out what changed in the system when this began: `{history}` shows the course"
 _PHASE_CHECKS = ("ledger.probe.", "ledger.stress", "field.", "telemetry.")  # governing does not repeat these
 _RUN_AGAIN = (
     "Remove the cause. Then stop the daemon, and let `iace run` pass this check, with the same data directory and "
@@ -27,17 +28,27 @@ _RUN_AGAIN = (
 
 def controller_wording(status: DaemonStatus, condition: Condition) -> Wording:
     """Return the sentence of a condition's alert, filled with its figures, and the advice."""
-    alert = by_name()[condition.alert]
-    values = dict(condition.figures)
+    alert = alert_for(status, condition.alert)
+    values = {**condition.figures, "changes_nothing": "" if in_force(status) else " and changes nothing"}
     if words := _broken_limit if condition.kind is SubjectKind.KPI else _WORDS.get(alert.name):
         values |= words(status, condition.figures)
     to_do = values.get("to_do") or status.terms.fill(alert.to_do)
     return Wording(status.terms.fill(alert.sentence, **values), to_do, values.get("cause", ""))
 
 
+def alert_for(status: DaemonStatus, name: str) -> Alert:
+    """Return an alert with the texts for the governed system."""
+    return by_name()[name].for_program() if _is_program(status) else by_name()[name]
+
+
 def cause_in_cluster(status: DaemonStatus) -> str:
     """Return what explains the bad KPIs of a QECS cluster; "" if nothing does."""
     return likely_cause(status.assessment, status.parameters, status.policies.common.gravity_critical)
+
+
+def _is_program(status: DaemonStatus) -> bool:
+    """Whether the system has KPIs of its owner's, and shows no nodes. That is known before it has answered."""
+    return status.view is None and not status.terms.is_fleet and any(kpi.is_own for kpi in status.catalogue.values())
 
 
 def _remedy_in_cluster(status: DaemonStatus) -> str:
@@ -69,9 +80,33 @@ def _broken_limit(status: DaemonStatus, figures: Figures) -> Figures:
         words["to_do"] = _WITHOUT_NODES.format(history=iace_command("history", kpi.name))
     for proposal in status.durable.proposals.values():
         if proposal.status is ProposalStatus.PROPOSED and proposal.parameters is not None:
-            approve = iace_command("proposals approve", proposal.id, "--reason", "TEXT")
-            words["to_do"] = f"Start the proposed trial: {approve}. More: {iace_command('proposals show', proposal.id)}"
+            words["to_do"] = _how_to_approve(proposal.id)
     return words
+
+
+def _how_to_approve(proposal: str) -> str:
+    approve = iace_command("proposals approve", proposal, "--reason", "TEXT")
+    return f"Start the proposed trial: {approve}. More: {iace_command('proposals show', proposal)}"
+
+
+def _waiting_proposal(status: DaemonStatus, figures: Figures) -> Figures:
+    proposal = figures["proposal"]
+    broken = () if status.assessment is None else status.assessment.unhealthy()
+    why = f"{named(broken)} {'is outside its limit' if len(broken) == 1 else 'are outside their limits'}. "
+    what = "a search that begins with" if proposal.direction == APPROVED_SEARCH else "a trial of"
+    what += f" {assignments(proposal.parameters)}"
+    if present := {name: value for name, value in (proposal.previous or {}).items() if name in proposal.parameters}:
+        what += f" (now {assignments(present)})"
+    return {"why": why if broken else "", "what": what, "to_do": _how_to_approve(proposal.id)}
+
+
+def _unknown_kpi(_status: DaemonStatus, figures: Figures) -> Figures:
+    healing = "heals by the other KPIs" if figures["has_others"] else "can read none of your KPIs, heals by none"
+    to_do = (
+        f"Let the system publish {figures['subject']} as a number, or remove [kpi.{figures['subject']}] from the "
+        "configuration. To check: iace doctor"
+    )
+    return {"effect": f"It {healing}, and verifies nothing", "to_do": to_do}
 
 
 def _exhausted(status: DaemonStatus, _figures: Figures) -> Figures:
@@ -84,13 +119,11 @@ def _exhausted(status: DaemonStatus, _figures: Figures) -> Figures:
     return {"why": why, "cause": cause_in_cluster(status), "to_do": _remedy_in_cluster(status)}
 
 
-def _not_leading(_status: DaemonStatus, figures: Figures) -> Figures:
+def _not_leading(status: DaemonStatus, figures: Figures) -> Figures:
     if not figures["held_by"]:
         return {"why": "it is not the leader"}
-    to_do = (
-        "Nothing, if this one is a standby: it takes over when the other one stops. Otherwise configure different "
-        "servers for each"
-    )
+    otherwise = "stop one of the two" if _is_program(status) else "configure different servers for each"
+    to_do = f"Nothing, if this one is a standby: it takes over when the other one stops. Otherwise {otherwise}"
     return {"why": f"another controller governs: {figures['held_by']}", "to_do": to_do}
 
 
@@ -162,6 +195,8 @@ _WORDS: Mapping[str, Callable[[DaemonStatus, Figures], Figures]] = {
     "IaceAnomaly": _anomaly,
     "IaceAnomalyCritical": _anomaly,
     "IaceHealingExhausted": _exhausted,
+    "IaceProposalWaiting": _waiting_proposal,
+    "IaceKpiUnknown": _unknown_kpi,
     "IaceRepairProgramFailed": _failed_program,
     "IaceEvidenceMissing": _unseen,
     "IaceStorm": lambda status, figures: {"why": safe_mode_text(status, figures["safe_mode"])},

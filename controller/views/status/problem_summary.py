@@ -17,9 +17,11 @@ from controller.views.api.telemetry import limit_fields
 from controller.views.report.event_text import TRIALS, shown_kind, why_refused
 from controller.views.report.run_record import Refused
 from controller.views.status.change_texts import before_faults, before_problem, change_fields
+from controller.views.status.controller_texts import alert_for
 from controller.views.status.daemon_status import DaemonStatus, dated_events
 from controller.views.status.event_index import ACTS, CHANGES
 from controller.views.status.groups import clusters
+from controller.views.status.in_force import in_force
 from controller.views.status.problem_texts import ShownProblem
 from controller.views.status.records import time_of_day
 from controller.views.status.server_texts import ServerTexts, why_idle
@@ -72,6 +74,7 @@ def summary(status: DaemonStatus, problems: Sequence[ShownProblem]) -> SummaryFi
         "out_nodes": [_out_node(status, node) for node in out],
         "worst_cluster": ranked[0] if ranked and ranked[0]["stands_out"] else None,
         "problems": listed,
+        "in_force": in_force(status) or None,
         "held_back": _held_back(status, status.refused(status.now_s - HELD_BACK_S)),
         "unknown": [name for name, verdict in verdicts.items() if verdict.persistent is KpiStatus.UNKNOWN],
         "unpublished": [] if status.assessment is None else sorted(status.assessment.unpublished),
@@ -115,9 +118,9 @@ def explained_alert(
     status: DaemonStatus, name: str, problems: Sequence[ShownProblem], over: Sequence[ShownProblem]
 ) -> ExplanationFields:
     """An alert: whether its problem is one of the present `problems`, or of those that are `over`, and what to do."""
-    alert = by_name()[name]
+    alert = alert_for(status, name)
     out = out_nodes(status, OUT_LISTED)
-    idleness = why_idle(status)
+    idleness = _why_only_observing(status)
     matches = [problem for problem in problems if problem.alert in (name, alert.implied_by)]
     ended = [problem for problem in over if problem.alert in (name, alert.implied_by)]
     concerned = {server for problem in matches for server in problem.servers} if name in (ISOLATED, OUT_LONG) else ()
@@ -130,6 +133,11 @@ def explained_alert(
         "problems": _problems(matches or ended[:1], status, out),
         "out_nodes": [_out_node(status, node) for node in out if node["node"] in concerned],
     }
+
+
+def _why_only_observing(status: DaemonStatus) -> str | None:
+    """Why IACE does nothing about a problem; None if it acts, or has values on trial."""
+    return None if in_force(status) else why_idle(status)
 
 
 def _out_node(status: DaemonStatus, node: NodeFields) -> OutFields:
@@ -176,8 +184,8 @@ def _problem(
 ) -> ProblemFields:
     since_s = problem.since_s
     until_s = math.inf if problem.until_s is None else problem.until_s
-    alert = by_name()[problem.alert]
-    idleness = why_idle(status)
+    alert = alert_for(status, problem.alert)
+    idleness = _why_only_observing(status)
     kinds = ACTS if "heal" in alert.remedies or not alert.remedies else ACTS - TRIALS
     fields = advice(alert, status.terms, idleness or "")
     to_do = problem.wording.to_do

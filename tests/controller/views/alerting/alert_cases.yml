@@ -326,6 +326,30 @@ IaceStorm:
       iace_safe_mode: '1x30'
     at: [1m]
 
+IaceProposalWaiting:
+  - situation: waits
+    series:
+      'iace_problem{alert="IaceProposalWaiting",about="p-1",to_do="Approve it"}': '1x10'
+    at: [14s]
+    labels: {about: p-1}
+    text: 'one:8470 waits for: iace proposals approve p-1 --reason TEXT'
+  - situation: approved
+    series:
+      'iace_problem{alert="IaceProposalWaiting",about="p-1"}': '1x10 stale'
+    at: [2m]
+
+IaceKpiUnknown:
+  - situation: unknown
+    series:
+      'iace_problem{alert="IaceKpiUnknown",about="wait_ms",to_do="Publish it"}': '1x10'
+    at: [14s]
+    labels: {about: wait_ms}
+    text: 'one:8470 cannot read wait_ms, so it verifies no trial.'
+  - situation: another-problem
+    series:
+      'iace_problem{alert="IacePlantDown"}': '1x60'
+    at: [1m]
+
 IaceSourceMissing:
   - situation: Prometheus does not answer
     series:
@@ -447,7 +471,7 @@ IaceRollbackFailed:
       'iace_healing_trials_total{parameter="lambda2",outcome="rollback_failed"}': '0x30 1x30'
     at: [1m10s]
     labels: {}
-    text: 'one:8470 could not restore the last good parameters at the plant.'
+    text: 'one:8470 could not restore the last good parameters, so the values of a trial may still apply.'
   - situation: rolled-back
     series:
       'iace_healing_trials_total{parameter="lambda1",outcome="rolled_back"}': '0x30 1x30'

@@ -39,7 +39,9 @@ NOTIFY = {"url": "http://webhook.invalid/"}
 SENT = [
     alert
     for alert in by_name().values()
-    if alert.subject.is_exported or ((alert.name in CHECKS or alert.kpi) and alert.severity is Severity.CRITICAL)
+    if alert.subject.is_exported
+    or (alert.name in CHECKS and alert.needs)
+    or ((alert.name in CHECKS or alert.kpi) and alert.severity is Severity.CRITICAL)
 ]
 SERVERS = ("shop/web-1", "shop/web-2")
 CAUSE = SharedCause(
@@ -123,7 +125,7 @@ def test_every_kind_of_problem_is_shown_and_ended_everywhere(tmp_path, monkeypat
     try:
         for number, alert in enumerate(SENT):
             name = alert.name
-            is_exported = alert.subject.is_exported or name in ("IacePlantDown", "IaceStorm")
+            is_exported = alert.subject.is_exported or name in ("IacePlantDown", "IaceStorm") or bool(alert.needs)
             assert after([condition_of(alert)], 40) == ([name], [name] * is_exported)
             if alert.subject is SubjectKind.SERVICE:
                 assert name in printed(status(daemon.state()))

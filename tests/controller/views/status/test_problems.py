@@ -17,17 +17,20 @@ from controller.views.report.plant_calendar import PlantCalendar
 from metrics.errors import PlantUnavailableError
 from metrics.export.snapshot import Durations, ExportSnapshot, RepeatedChecks
 from metrics.findings import Finding, Verdict
-from metrics.kpi import CATALOGUE, KpiStatus, KpiVerdict, Persistence
+from metrics.kpi import CATALOGUE, OWN_KPI, KpiStatus, KpiVerdict, Persistence
 from metrics.limit_forecast import LimitForecast
 from metrics.observation import MissingSource
 from metrics.store.writer import StoreAccounts
 from state import action as cmd
 from state.action import ExemptionKind
 from state.exit_codes import ExitCode
+from state.healing import HealingPolicy
+from state.healing.declarations import Tunable
+from state.journal.records import ProposalRecord, ProposalStatus
 from state.journal.repair_records import FailedProgram
 from state.machine.event import Event, EventKind, Phase
 from state.nodes.guards.guards import Guard
-from state.nodes.isolation import IsolationPolicy, ServicePolicies
+from state.nodes.isolation import IsolationPolicy, Mode, ServicePolicies
 from state.problems.controller_conditions import CHECKS
 from state.status import SafeMode, ServerState, ServerStatus
 from testbed.real.governing import Governing
@@ -77,12 +80,14 @@ WRONG = {
     "IaceHealingExhausted": {"healing_exhausted": True},
     "IaceHealingFailed": {"trials": {("lambda1", "rolled_back"): 3}},
     "IaceJournalFailed": {"journal_failures": 1},
+    "IaceKpiUnknown": {},
     "IaceLeadershipLost": {"leader": False},
     "IaceLimitForecast": {"forecasts": (LimitForecast("gas", 0.96, 0.95, 240, 240.0),)},
     "IaceLedgerDamaged": {"checks": RepeatedChecks(failures={"ledger.fork": "another chain"})},
     "IaceNobodyJudged": {"nodes_judged": 0},
     "IaceObservationStale": {},
     "IacePlantDown": {"plant_up": False},
+    "IaceProposalWaiting": {},
     "IaceRepairProgramFailed": {},
     "IaceSourceMissing": {"sources_missing": 1},
     "IaceRollbackFailed": {"trials": {("lambda1", "rollback_failed"): 1}},
@@ -109,9 +114,13 @@ class Reading(SimpleNamespace):
 def status_after(tick, *verdicts, alert="", catalogue=CATALOGUE, phase="GOVERNING", **fields):
     """The daemon's status after a tick; `alert` is the one that it should have."""
     kpis = {verdict.name: verdict for verdict in verdicts}
+    if alert == "IaceKpiUnknown":
+        catalogue = {"wait_ms": replace(OWN_KPI, name="wait_ms")}
+        kpis = {"wait_ms": KpiVerdict("wait_ms", math.nan, KpiStatus.UNKNOWN, KpiStatus.UNKNOWN)}
     assessment = SimpleNamespace(tick=tick, kpis=kpis, topology=None, findings=Reading(alert=alert))
     assessment.disagreement = assessment.common_sensor_error = 0.0
     assessment.shedding = None
+    assessment.unhealthy = tuple
     decided = status_of(durable_state(**fields))
     return SimpleNamespace(
         assessment=assessment,
@@ -129,6 +138,7 @@ def status_after(tick, *verdicts, alert="", catalogue=CATALOGUE, phase="GOVERNIN
         record=SimpleNamespace(system="fleet", catalogue=catalogue, events=[]),
         durable=durable_state(**fields),
         catalogue=catalogue,
+        healing=HealingPolicy(parameters=(Tunable("pool", 2, 80, 1, mode=Mode.APPROVE),)),
         clears_storms=True,
         unix_s=PlantCalendar().unix_s,
     )
@@ -150,6 +160,8 @@ def test_a_problem_is_reported_while_it_exists(alert):
     state = {}
     if alert == "IaceRepairProgramFailed":
         state = {"failed_programs": {"1/": FailedProgram("", 1, "web-1", "it ended with exit code 1", "", 5.0)}}
+    if alert == "IaceProposalWaiting":
+        state = {"proposals": {"p-1": ProposalRecord("p-1", ProposalStatus.PROPOSED, 5.0, parameters={"pool": 7})}}
     still = alert == "IaceObservationStale"
     assert detector.detect(status_after(0), replace(WELL, stores=stored()), NOON) == ()
     # A backlog shows after five minutes, servers without a verdict after ten, a halt once ten ticks are missing.
@@ -160,7 +172,8 @@ def test_a_problem_is_reported_while_it_exists(alert):
         if matches:
             break
     (condition,) = matches
-    assert (condition.alert, condition.since_s) == (alert, NOON + tick)
+    first_sign = 1 if alert == "IaceKpiUnknown" else tick  # its first reading without a value
+    assert (condition.alert, condition.since_s) == (alert, NOON + first_sign)
     for later in (tick + 1, tick + 4000):
         matches = detector.detect(status_after(later), replace(WELL, stores=stored()), NOON + later)
     assert alert not in {item.alert for item in matches}

@@ -1,0 +1,45 @@
+"""Says which unverified values apply. Every message and `iace status` have this sentence while any do."""
+
+from collections.abc import Iterable, Mapping
+
+from controller.views.report.event_text import assignments
+from controller.views.status.daemon_status import DaemonStatus
+from state.journal.records import Trial
+
+
+def in_force(status: DaemonStatus) -> str:
+    """Return the open trial with its values and the owner's, without a full stop; "" if there is none.
+
+    It says what IACE has requested, because even values that the system has confirmed may not act yet.
+    """
+    trial = status.durable.trial
+    if trial is None:
+        return ""
+    title = f"Trial {trial.number}, open since {status.calendar.text(trial.started_s)}"
+    # Until a step is confirmed, the one before it may apply.
+    step = next((values for values in (trial.proposed, trial.superseded) if values and _changed(trial, values)), None)
+    tried = "" if step is None else _beside_owners(status, trial, step, _changed(trial, step))
+    remains = f", so {tried} may still apply" if tried else ""
+    if trial.rollback_key is not None:
+        return f"{title}: IACE has requested its rollback, not confirmed yet{remains}"
+    unconfirmed = "" if trial.applied else ", not confirmed yet"
+    if step is trial.proposed:
+        return f"{title}: IACE has requested {tried}{unconfirmed}"
+    earlier = _beside_owners(status, trial, trial.previous, trial.previous)
+    return f"{title}: IACE has requested the earlier values for now, {earlier}{unconfirmed}{remains}"
+
+
+def _changed(trial: Trial, values: Mapping[str, float]) -> list[str]:
+    return [name for name, value in values.items() if trial.previous.get(name, value) != value]
+
+
+def _beside_owners(status: DaemonStatus, trial: Trial, values: Mapping[str, float], names: Iterable[str]) -> str:
+    """These values, each with the owner's, and with the one before the trial if IACE had healed that."""
+    texts = []
+    for name in names:
+        previous = trial.previous[name]
+        tuned = status.durable.tuned.get(name)
+        usual = tuned.usual if tuned is not None and tuned.healed == previous else previous
+        before = "" if previous in (usual, values[name]) else f", before the trial: {previous:.15g}"
+        texts.append(f"{assignments({name: values[name]})} (yours: {usual:.15g}{before})")
+    return ", ".join(texts)
