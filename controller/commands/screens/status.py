@@ -21,7 +21,6 @@ from controller.runtime.suggestions import joined
 from controller.views.alerting.alerts import dated, refusal
 from controller.views.report.event_text import (
     assignments,
-    changes,
     headline,
     named,
     vocabulary,
@@ -35,7 +34,6 @@ from state.machine.event import BEFORE_GOVERNING
 if TYPE_CHECKING:
     from controller.views.answers.events import ChangeFields
     from controller.views.answers.problems import ProblemFields
-    from controller.views.answers.records import TrialFields
     from controller.views.answers.services import CauseFields, ServiceCountsFields, ServiceFields
     from controller.views.answers.status import StateFields
 
@@ -202,7 +200,8 @@ def outdated(state: StateFields) -> str:
     cause = state.get("outdated") or state.get("unreachable") or f"{source} does not answer"
     measured_s = _measured_at(state)
     since = "" if measured_s is None else f"; what follows is from {tables.past(measured_s)}"
-    effect = "This status is late" if state.get("is_late") else "IACE judges no server and changes nothing"
+    idle = "" if state.get("in_force") else " and changes nothing"
+    effect = "This status is late" if state.get("is_late") else f"IACE judges no server{idle}"
     return f"{effect}: {cause}{since}"
 
 
@@ -250,8 +249,8 @@ def _cluster(state: StateFields) -> Iterator[RenderableType]:
     for exemption in state.get("exemptions") or ():
         lasts = f"{exemption.get('kind')}, {when(exemption, 'from')} to {when(exemption, 'until')}"
         yield line(f"exempt: {exemption.get('node')} ({lasts}) by {exemption.get('owner')}: {exemption.get('reason')}")
-    if trial := state.get("trial"):
-        yield line(f"trial {trial.get('number')} since {when(trial, 'started')}: {_latest_write(trial)}")
+    if in_force := state.get("in_force"):
+        yield line(in_force)
     for waiting in state.get("waiting") or ():
         yield line(f"approved: {waiting.get('proposal')} waits for {waiting.get('waits_for')}")
     yield from (line(refusal(reason, vocabulary())) for reason in state.get("held_back") or ())
@@ -266,14 +265,6 @@ def _cluster(state: StateFields) -> Iterator[RenderableType]:
             unknown = ", ".join(name for name in state.get("unknown") or () if name not in state.get("unpublished", ()))
             text = f"nothing is wrong that IACE can see{f'; not known: {unknown}' if unknown else ''}"
             yield line(text, "yellow" if unknown else "green")
-
-
-def _latest_write(trial: TrialFields) -> str:
-    """What IACE has last requested in a trial. Even values that a cluster has confirmed may not act yet."""
-    if trial.get("rollback_key"):
-        return "IACE has requested its rollback, not confirmed yet"
-    values = changes(trial.get("previous") or {}, trial.get("proposed") or {}) or "the earlier values for now"
-    return f"IACE has requested {values}" + ("" if trial.get("applied") else ", not confirmed yet")
 
 
 def _unseen_count(state: StateFields) -> int:

@@ -56,6 +56,7 @@ from controller.views.status import (
 )
 from controller.views.status.daemon_status import DaemonStatus
 from controller.views.status.dashboard_rows import Rows, current_rows
+from controller.views.status.in_force import in_force
 from controller.views.status.proposal_outcome import outcome
 from controller.views.status.recent_requests import recent_requests_fields
 from controller.views.status.records import time_of_day
@@ -388,10 +389,11 @@ class DaemonQueries(ABC):
         if condition.kind is SubjectKind.CAUSE:
             names.update(sorted(set(map(self.service_of, condition.servers)))[:DESCRIBED_MAX])
         concerned = list(filter(None, map(self.service, sorted(names))))
+        description = Description(condition, self.terms, wording, services=concerned, in_force=in_force(self._status))
         if condition.kind is not SubjectKind.SERVER:
-            return Description(condition, self.terms, wording, services=concerned)
+            return description
         sentences = self._latest_sentences(condition.subject) if has_ended else ()
-        return Description(condition, self.terms, wording, self.explain(condition.subject) or {}, concerned, sentences)
+        return replace(description, explanation=self.explain(condition.subject) or {}, sentences=sentences)
 
     def _latest_sentences(self, subject: str) -> Sequence[str]:
         """The latest events of a server, oldest first, in the words for the governed system."""

@@ -161,6 +161,7 @@ class SummaryFields(TypedDict, total=False):
     out_nodes: Annotated[list[OutFields], "The nodes out of service, with reason and end; at most 100."]
     worst_cluster: Annotated[ClusterFields | None, "Null if no cluster is conspicuous."]
     problems: Annotated[list[ProblemFields], "All problems, the most severe first."]
+    in_force: Annotated[str | None, "The open trial with its values and the owner's, as a sentence; else null.", None]
     held_back: Annotated[list[HeldBackFields], "Actions refused at present, with the reason."]
     unknown: Annotated[list[str], "KPIs without current values.", []]
     unpublished: Annotated[list[str], "The KPIs of `unknown` that a QECS cluster does not publish at all.", []]

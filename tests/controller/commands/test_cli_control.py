@@ -137,21 +137,10 @@ def test_status_calls_the_nodes_of_a_starting_cluster_nodes(daemon, capsys):
     assert "it isolates no node yet" in out(capsys, "status")
 
 
-@pytest.mark.parametrize(
-    ("value", "fields", "expected"),
-    [
-        (0.5, {"applied": True}, "λ1 0.3 → 0.5"),
-        (0.5, {"applied": False}, "λ1 0.3 → 0.5, not confirmed yet"),
-        (0.3, {"applied": True}, "the earlier values for now"),
-        (0.3, {"applied": False}, "the earlier values for now, not confirmed yet"),
-        (0.5, {"applied": True, "rollback_key": "rollback-2"}, "its rollback, not confirmed yet"),
-    ],
-)
-def test_status_says_what_a_trial_has_requested(daemon, capsys, value, fields, expected):
-    """A late cluster still runs on other values, so none are said to be in force."""
-    trial = {"number": 1, "previous": {"lambda1": 0.3}, "proposed": {"lambda1": value}, "started_s": 60.0}
-    change(daemon, trial=trial | fields)
-    assert f"trial 1 since 60 s: IACE has requested {expected}" in map(str.strip, out(capsys, "status").splitlines())
+def test_status_has_the_daemons_sentence_on_a_trial(daemon, capsys):
+    """`test_owners_program.py` has that sentence for each stage of a trial."""
+    change(daemon, in_force="Trial 1 is open")
+    assert "Trial 1 is open" in map(str.strip, out(capsys, "status").splitlines())
 
 
 def test_status_names_each_kpi_of_a_refusal_once(daemon, capsys):
