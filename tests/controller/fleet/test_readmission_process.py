@@ -6,17 +6,20 @@ import signal
 import subprocess
 import sys
 import time
+from contextlib import closing
 from pathlib import Path
 
 import pytest
 from server_records import with_isolations
 
+from controller.balancers.kind import Mark
 from controller.config import loader as configuration
 from controller.fleet.readmission import ReadmissionProcess
-from controller.runtime.readmission_process import RELEASED, return_times
+from controller.runtime.readmission_process import RELEASED, Undo, return_times
 from state.journal.records import DurableState, NodeRecord
 from state.machine.state_machine import PhaseMachine
 from testbed.real.background_processes import end, find
+from testbed.real.haproxy_stage import BACKEND, HAProxyStage
 from testbed.real.waiting import until
 
 pytestmark = pytest.mark.process
@@ -188,3 +191,80 @@ def test_servers_return_soon_after_the_end():
         "web3": 8200.0,
         "web4": 1300.0,
     }
+
+
+class Left:
+    """The work of the process, on a clock of the test's, for a controller that has isolated web1 until much later."""
+
+    def __init__(self, directory):
+        self.process = started(directory, limit_s=600.0)
+        self.file = directory / "balancer.json"
+        self.ended_s = time.time()
+        self.undo = Undo({**self.process._message(), "file": str(self.file)}, self.ended_s)
+
+    def ends_within(self, seconds):
+        while self.undo.returns and self.undo.next_s <= self.ended_s + seconds:
+            self.undo.step(self.undo.next_s)
+        return not self.undo.returns
+
+
+@pytest.mark.parametrize("state", ["in", "held", "gone"])
+def test_the_process_ends_once_nothing_is_left_to_readmit(tmp_path, state):
+    """An operator has readmitted the server, has taken it over, or has removed it."""
+    left = Left(tmp_path)
+    assert not left.ends_within(30)
+    web1 = tmp_path / "servers" / "web1"
+    web1.unlink() if state == "gone" else web1.write_text(state)
+    assert left.ends_within(50)
+    assert state == "gone" or server(tmp_path) == state
+
+
+def test_a_drain_that_lands_after_the_end_is_not_forgotten(tmp_path):
+    """One look at a server in service does not end the process."""
+    left = Left(tmp_path)
+    (tmp_path / "servers" / "web1").write_text("in")
+    assert not left.ends_within(10)
+    (tmp_path / "servers" / "web1").write_text("isolated")
+    assert not left.ends_within(50)
+    assert server(tmp_path) == "isolated"
+
+
+@pytest.mark.parametrize(("is_removed", "is_away"), [(True, True), (True, False), (False, True)])
+def test_it_ends_early_only_without_both_its_data_and_its_balancer(tmp_path, is_removed, is_away):
+    """Otherwise the readmission is still due."""
+    left = Left(tmp_path)
+    if is_removed:
+        left.file.unlink()
+    if is_away:
+        (tmp_path / "servers" / "away").touch()
+    assert left.ends_within(40) == (is_removed and is_away)
+
+
+@pytest.mark.parametrize(("event", "ends_s"), [("nothing", 300), ("readmitted", 20), ("restarted", 20), ("gone", 310)])
+def test_the_process_follows_what_happens_at_haproxy(tmp_path, need_programs, event, ends_s):
+    """A drain that HAProxy still has is undone at its time; the process ends sooner if there is none."""
+    need_programs("haproxy")
+    with HAProxyStage(tmp_path) as stage, closing(stage.actuator()) as actuator:
+        (balancer,), node = stage.balancers, stage.nodes[0]
+        fleet = {"actuator": {"kind": "haproxy", "sockets": [str(balancer.socket)], "backend": BACKEND}}
+        config = configuration.load(None, {"plant": {"kind": "fleet"}, "fleet": fleet})
+        actuator.isolate(node, Mark("us/1", 0, time.time() + 600.0), 10.0)
+        state = DurableState(PhaseMachine(daemon=True))
+        state.nodes[node] = NodeRecord(0.0, until_s=600.0)
+        with_isolations(state)
+        process = ReadmissionProcess(config, tmp_path / "balancer.json", command="iace release --all", holder="us")
+        process.update(state, now_s=0.0)
+        if event == "readmitted":
+            stage.enable_manually(node)
+        elif event == "restarted":
+            stage.restart()
+        elif event == "gone":
+            balancer.stop()
+        ended_s = now_s = time.time() - ends_s  # so that the last step is due now
+        undo = Undo({**process._message(), "file": str(tmp_path / "balancer.json")}, ended_s)
+        while undo.returns and now_s < ended_s + 400:
+            now_s = undo.next_s
+            undo.step(now_s)
+        assert now_s - ended_s == pytest.approx(ends_s, abs=1.0)
+        if event != "gone":
+            assert (stage.serves(node), dict(actuator.marks(10.0))) == (True, {})
