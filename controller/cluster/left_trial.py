@@ -1,10 +1,11 @@
-"""Rolls back the trial that a controller has left open at a cluster when it ended.
+"""Rolls back the trial that a controller has left open at a system when it ended.
 
 Only a cluster that offers `trials` does that itself. Elsewhere the unverified parameters would stay until IACE returns.
 So the controller tells its background process of each step, and writes it to a file for `iace release` and
 `iace status`.
 """
 
+import time
 from collections.abc import Iterator, Mapping
 from contextlib import closing, contextmanager, suppress
 from pathlib import Path
@@ -17,24 +18,25 @@ from controller.runtime.background_process import BackgroundProcess
 from controller.runtime.data_dir import DAEMON, OPEN, run_directory, run_numbers
 from controller.runtime.format_version import VERSION_KEY, read_document
 from controller.runtime.leadership.plant_lease import LEASE_S
+from controller.runtime.plant import ParameterSetter
 from controller.runtime.readmission_process import RELEASED, is_governed, overwrite
 from controller.views.report.event_text import changes
-from metrics.errors import IaceError
+from metrics.errors import IaceError, PlantUnavailableError
 from metrics.parameters import Parameters
 from state.action import ApplyParameters
-from state.journal.records import UNDO, DurableState
+from state.journal.records import UNDO, UNREAD_MAX_S, DurableState
 
 FILE = "trial.json"  # in the directory of a controller's journal
-FILE_VERSION = 1
+FILE_VERSION = 2  # version 1 lacks `unread` and `sent_clock_s`
 _LAST_LOOK_S = 1.0  # for each request while the controller stops
-_ACCESS = {"kind", "url", "user", "headers", "token_file", "password_file", "connect_s", "deadline_s"}
+_ACCESS = {"kind", "url", "user", "headers", "token_file", "password_file", "deadline_s"}
 
 
 class TrialProcess(BackgroundProcess):
-    """The background process of a cluster's controller.
+    """The background process of a system's controller.
 
     Args:
-        config: says how the cluster is reached.
+        config: says how the system is reached.
         file: the `FILE` of this controller.
         name: of the run or daemon, for idempotency keys.
         command: the command that rolls a trial back immediately.
@@ -48,7 +50,7 @@ class TrialProcess(BackgroundProcess):
         super().__init__(file)
         access = config.plant.model_dump(include=_ACCESS, exclude_none=True)
         access |= {setting: str(value.absolute()) for setting, value in access.items() if isinstance(value, Path)}
-        self._head = {VERSION_KEY: FILE_VERSION, "plant": access, "kpis": config.own_kpis, "command": command}
+        self._head = {VERSION_KEY: FILE_VERSION, "plant": access, "command": command}
         self._access = access
         self._file = file
         self._name = name
@@ -56,18 +58,20 @@ class TrialProcess(BackgroundProcess):
         self._is_written = False
 
     def update(self, state: DurableState) -> None:
-        """Note the open trial, or that there is none; called before each action at the cluster."""
-        trial = state.trial
+        """Note the open trial, or that there is none; called before each action at the system."""
+        trial = state.trial or state.failed_rollback
         fields = None
         # Such a trial brings the operator's values back, because IACE's own have done harm.
         if trial is not None and (trial.direction != UNDO or trial.rollback_key is not None):
             fields = {
                 "number": trial.number,
-                "key": f"{self._name}/{trial.key}/left",
+                "key": f"{self._name}/{trial.rollback_key or trial.key}/left",
                 "epoch": state.epoch,
                 "previous": dict(trial.previous),
                 "own": [dict(setting) for setting in trial.own_settings()],
                 "is_applied": trial.applied,
+                "unread": None if trial.applied else [dict(setting) for setting in trial.latest_step()],
+                "sent_clock_s": trial.sent_clock_s,
             }
         if self._is_written and fields == self._trial:
             return
@@ -101,7 +105,7 @@ class TrialProcess(BackgroundProcess):
         """
         if self._trial is None or not self._trial["is_applied"]:
             return False
-        access = self._access | {"connect_s": _LAST_LOOK_S, "deadline_s": _LAST_LOOK_S}
+        access = self._access | {"deadline_s": _LAST_LOOK_S}
         left = {**self._head, "plant": access, "trial": self._trial}
         try:
             return not LeftTrial(self._file, left).roll_back(dry_run=True)
@@ -125,14 +129,23 @@ class LeftTrial(NamedTuple):
         """Take back those of the trial's values that still apply, and return the changes; "" if there are none.
 
         Raises:
-            IaceError: the cluster does not answer or refuses, or a file with a secret cannot be read.
+            IaceError: the system does not answer or refuses, or a file with a secret cannot be read.
         """
         trial = self.left["trial"]
-        with self._connected() as (plant, deadline_s):
-            present = plant.parameters()
-            rollback = ApplyParameters(trial["key"], Parameters.of(trial["previous"]), tuple(trial["own"]))
+        is_recent = time.time() - (trial.get("sent_clock_s") or 0.0) <= UNREAD_MAX_S
+        unread = tuple(trial["unread"]) if is_recent and trial["unread"] else None
+        rollback = ApplyParameters(trial["key"], Parameters.of(trial["previous"]), tuple(trial["own"]), unread)
+        with self._setter() as (plant, deadline_s):
+            try:
+                present = plant.parameters()
+            except PlantUnavailableError:
+                if dry_run:
+                    raise
+                present = Parameters.of(trial["own"][0])  # a system that the trial has broken may still take a write
+            is_ours = True
+            with suppress(PlantUnavailableError):  # the write carries the epoch too
+                is_ours = plant.epoch_seen(deadline_s) <= trial["epoch"]
             # After another controller has acted there, the values are its own.
-            is_ours = plant.epoch_seen(deadline_s) <= trial["epoch"]
             restored = rollback.applied_to(present) if is_ours else present
             # A step that has not shown yet may still take effect.
             if not dry_run and is_ours and (restored != present or not trial["is_applied"]):
@@ -159,14 +172,11 @@ class LeftTrial(NamedTuple):
         ]
 
     @contextmanager
-    def _connected(self) -> Iterator[tuple[HttpPlant, float]]:
+    def _setter(self) -> Iterator[tuple[ParameterSetter, float]]:
+        """The system's parameters, and the deadline of a request. Its KPIs may have vanished, so nothing reads them."""
         settings = PlantSettings.model_validate(self.left["plant"])
-        headers = plant_headers(settings)
-        plant = HttpPlant(
-            settings.url or "", deadline_s=settings.deadline_s, headers=headers, own_kpis=self.left["kpis"]
-        )
+        plant = HttpPlant(settings.url or "", deadline_s=settings.deadline_s, headers=plant_headers(settings))
         with closing(plant):
-            plant.connect(settings.connect_s)
             yield plant, settings.deadline_s
 
     def _forget(self) -> None:

@@ -915,6 +915,19 @@ groups:
           description: '{{ $labels.instance }} waits for: iace proposals approve {{ $labels.about }} --reason TEXT'
           command: 'iace explain IaceProposalWaiting'
           runbook_url: 'http://{{ $labels.instance }}/runbooks/IaceProposalWaiting.md'
+      - alert: IaceStepSilencedKpis
+        expr: |-
+          max by (job, instance, plant) (iace_problem{job="iace",alert="IaceStepSilencedKpis"})
+        for: 0s
+        keep_firing_for: 1m
+        labels:
+          severity: 'warning'
+          scope: 'controller'
+        annotations:
+          summary: 'x'
+          description: '{{ $labels.instance }} has taken back a step after which KPIs vanished.'
+          command: 'iace explain IaceStepSilencedKpis'
+          runbook_url: 'http://{{ $labels.instance }}/runbooks/IaceStepSilencedKpis.md'
       - alert: IaceKpiUnknown
         expr: |-
           max by (job, instance, plant, about) (iace_problem{job="iace",alert="IaceKpiUnknown"})

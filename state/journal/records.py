@@ -651,6 +651,7 @@ ADDED = (  # to records since version 4
     "vanished",
     "lowest",
     "highest",
+    "bounded_s",
     "bounded_until_s",
 )
 
@@ -692,7 +693,8 @@ class HealingRecord:
         resets, reset_s: how often in a row something else has set IACE's values back, and the plant time of the last.
         proven: the values that had healed the system when that happened, until they are tried again.
         vanished: KPIs that have vanished after a step, until it is known whether that was the cause.
-        lowest, highest, bounded_until_s: the values beyond which KPIs have vanished, and for how long they are avoided.
+        lowest, highest: the values beyond which KPIs have vanished.
+        bounded_s, bounded_until_s: the plant times from which and until which those are avoided.
     """
 
     violation: float
@@ -713,6 +715,7 @@ class HealingRecord:
     vanished: VanishedKpis | None = None
     lowest: Mapping[str, float] | None = None
     highest: Mapping[str, float] | None = None
+    bounded_s: float | None = None
     bounded_until_s: float | None = None
 
 

@@ -389,6 +389,7 @@ def _silence_reviewed(state: DurableState, event: Event) -> None:
     if event.data["was_cause"]:
         record.lowest = dict(event.data["lowest"])
         record.highest = dict(event.data["highest"])
+        record.bounded_s = event.at_s
         record.bounded_until_s = event.at_s + event.data["for_s"]
 
 

@@ -31,6 +31,7 @@ CONFIRMED_S = 30.0  # time after which a server that was bad from the start has 
 UNREADABLE_S = 30.0  # for which a declared KPI has had no value; an idle second often leaves a percentile undefined
 STORM = "IaceStorm"
 KPI_UNKNOWN = "IaceKpiUnknown"
+STEP_SILENCED = "IaceStepSilencedKpis"
 PROPOSAL_WAITING = "IaceProposalWaiting"
 LEDGER_DAMAGED = "IaceLedgerDamaged"
 LEDGER_INCIDENT = "ledger"
@@ -334,6 +335,12 @@ def _rollback_failed(now: LiveStatus) -> Matches:
     return _when(bool(parameters) or has_lasted, parameters=", ".join(parameters) or "the parameters")
 
 
+def _silencing_step(now: LiveStatus) -> Matches:
+    record = now.status.durable.healing
+    since_s = None if record is None or record.bounded_s is None else now.status.unix_s(record.bounded_s)
+    return _when(since_s is not None and now.read_s - since_s < _ROLLBACK_WINDOW_S, since_s=since_s)
+
+
 def _unknown_kpis(now: LiveStatus) -> Matches:
     declared = {name for name, kpi in now.status.catalogue.items() if kpi.is_own}
     has_others = declared > now.unknown_since_s.keys()
@@ -462,6 +469,7 @@ CHECKS: Mapping[str, Callable[[LiveStatus], Matches]] = {
     "IaceHealingExhausted": lambda now: _when(now.metrics.healing_exhausted, concerns=(CLUSTER,), comes_and_goes=True),
     "IaceRollbackFailed": _rollback_failed,
     PROPOSAL_WAITING: _waiting_proposals,
+    STEP_SILENCED: _silencing_step,
     KPI_UNKNOWN: _unknown_kpis,
     "IaceRepairProgramFailed": _failed_programs,
     "IaceEvidenceMissing": _unseen,

@@ -47,5 +47,4 @@ def make_lease_keeper(config: Config, host: object | None = None) -> LeaseKeeper
 
 def make_machine_lock(config: Config, name: str) -> MachineLock | None:
     """Create the lock on an owner's program for the controller with this display name; None for other systems."""
-    is_program = config.plant.kind == "http" and bool(config.own_kpis)
-    return MachineLock(config.plant.url or "", name) if is_program else None
+    return MachineLock(config.plant.url or "", name) if config.may_be_program else None

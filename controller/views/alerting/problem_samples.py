@@ -9,13 +9,13 @@ from controller.views.alerting.messages import LINE_MAX
 from controller.views.alerting.notices import NEWS_MAX
 from controller.views.report.event_text import named, printable
 from metrics.export.snapshot import ProblemSample
-from state.problems.controller_conditions import KPI_UNKNOWN, PROPOSAL_WAITING, STORM
+from state.problems.controller_conditions import KPI_UNKNOWN, PROPOSAL_WAITING, STEP_SILENCED, STORM
 from state.problems.problem import Condition, Problem, SubjectKind
 from state.problems.server_conditions import BLOCKED, ISOLATED
 
 # Only the controller knows whether a storm has a page already, whether a source keeps going away, which KPIs are
-# declared, and which proposals need an approval.
-_OF_CONTROLLER = (STORM, "IacePlantDown", KPI_UNKNOWN, PROPOSAL_WAITING)
+# declared, which proposals need an approval, and what a step has done.
+_OF_CONTROLLER = (STORM, "IacePlantDown", KPI_UNKNOWN, PROPOSAL_WAITING, STEP_SILENCED)
 REPORTS_MAX = 200  # limits the size of a scrape; further problems are reported when these end
 
 

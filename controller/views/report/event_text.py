@@ -458,7 +458,7 @@ def _measured_text(data: Json) -> str:
     )
 
 
-def _bounds_text(data: Json) -> str:
+def bounds_text(data: Json) -> str:
     """The values beyond which KPIs have vanished; KeyError if no step was the cause."""
     sides = ((data["lowest"], "at least"), (data["highest"], "at most"))
     return ", ".join(f"{name} {side} {value:g}" for values, side in sides for name, value in values.items())
@@ -519,7 +519,7 @@ _COMPUTED: Mapping[str, Callable[[Json], str]] = {
     "by_hand": lambda data: by_hand(data.get("by", POLICY)),
     "changed_parameters": lambda data: changes(data["from"], data["to"]),
     "changed_settings": lambda data: ", ".join(data["changed"]),
-    "bounds_text": _bounds_text,
+    "bounds_text": bounds_text,
     "bounds_duration": lambda data: duration(data["for_s"]),
     "shown_values": lambda data: assignments(data["shown"]),
     "reset_values": lambda data: assignments(data["values"]),

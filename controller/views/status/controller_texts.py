@@ -4,7 +4,7 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
 from controller.views.alerting.alerts import Alert, Wording, by_name, kpi_title, safe_mode_exit, wrong_side
-from controller.views.report.event_text import assignments, failed_program_text, named, times
+from controller.views.report.event_text import assignments, bounds_text, failed_program_text, named, times
 from controller.views.report.likely_cause import likely_cause, remedy
 from controller.views.status.daemon_status import DaemonStatus, safe_mode_text
 from controller.views.status.in_force import in_force
@@ -38,17 +38,12 @@ def controller_wording(status: DaemonStatus, condition: Condition) -> Wording:
 
 def alert_for(status: DaemonStatus, name: str) -> Alert:
     """Return an alert with the texts for the governed system."""
-    return by_name()[name].for_program() if _is_program(status) else by_name()[name]
+    return by_name()[name].for_program() if status.record.is_of_program else by_name()[name]
 
 
 def cause_in_cluster(status: DaemonStatus) -> str:
     """Return what explains the bad KPIs of a QECS cluster; "" if nothing does."""
     return likely_cause(status.assessment, status.parameters, status.policies.common.gravity_critical)
-
-
-def _is_program(status: DaemonStatus) -> bool:
-    """Whether the system has KPIs of its owner's, and shows no nodes. That is known before it has answered."""
-    return status.view is None and not status.terms.is_fleet and any(kpi.is_own for kpi in status.catalogue.values())
 
 
 def _remedy_in_cluster(status: DaemonStatus) -> str:
@@ -109,6 +104,13 @@ def _unknown_kpi(_status: DaemonStatus, figures: Figures) -> Figures:
     return {"effect": f"It {healing}, and verifies nothing", "to_do": to_do}
 
 
+def _silencing_step(status: DaemonStatus, _figures: Figures) -> Figures:
+    record = status.durable.healing
+    if record is None:
+        return {"bounds": "its values"}
+    return {"bounds": bounds_text({"lowest": record.lowest or {}, "highest": record.highest or {}})}
+
+
 def _exhausted(status: DaemonStatus, _figures: Figures) -> Figures:
     """Why healing has stopped. If others undo its values, the cluster is not to blame."""
     stops = (recorded.event for recorded in reversed(status.record.events))
@@ -122,7 +124,7 @@ def _exhausted(status: DaemonStatus, _figures: Figures) -> Figures:
 def _not_leading(status: DaemonStatus, figures: Figures) -> Figures:
     if not figures["held_by"]:
         return {"why": "it is not the leader"}
-    otherwise = "stop one of the two" if _is_program(status) else "configure different servers for each"
+    otherwise = "stop one of the two" if status.record.is_of_program else "configure different servers for each"
     to_do = f"Nothing, if this one is a standby: it takes over when the other one stops. Otherwise {otherwise}"
     return {"why": f"another controller governs: {figures['held_by']}", "to_do": to_do}
 
@@ -196,6 +198,7 @@ _WORDS: Mapping[str, Callable[[DaemonStatus, Figures], Figures]] = {
     "IaceAnomalyCritical": _anomaly,
     "IaceHealingExhausted": _exhausted,
     "IaceProposalWaiting": _waiting_proposal,
+    "IaceStepSilencedKpis": _silencing_step,
     "IaceKpiUnknown": _unknown_kpi,
     "IaceRepairProgramFailed": _failed_program,
     "IaceEvidenceMissing": _unseen,

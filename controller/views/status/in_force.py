@@ -12,7 +12,7 @@ def in_force(status: DaemonStatus) -> str:
 
     It says what IACE has requested, because even values that the system has confirmed may not act yet.
     """
-    trial = status.durable.trial
+    trial = status.durable.trial or status.durable.failed_rollback
     if trial is None:
         return ""
     title = f"Trial {trial.number}, open since {status.calendar.text(trial.started_s)}"
@@ -20,9 +20,13 @@ def in_force(status: DaemonStatus) -> str:
     step = next((values for values in (trial.proposed, trial.superseded) if values and _changed(trial, values)), None)
     tried = "" if step is None else _beside_owners(status, trial, step, _changed(trial, step))
     remains = f", so {tried} may still apply" if tried else ""
+    if status.durable.trial is None:
+        return f"Trial {trial.number}: its rollback has failed, and IACE repeats it{remains}"
     if trial.rollback_key is not None:
         return f"{title}: IACE has requested its rollback, not confirmed yet{remains}"
     unconfirmed = "" if trial.applied else ", not confirmed yet"
+    if step is trial.proposed and trial.requested is not None:
+        return f"{title}: the system has made {tried} of what IACE has requested"
     if step is trial.proposed:
         return f"{title}: IACE has requested {tried}{unconfirmed}"
     earlier = _beside_owners(status, trial, trial.previous, trial.previous)

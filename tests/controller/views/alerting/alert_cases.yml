@@ -338,6 +338,18 @@ IaceProposalWaiting:
       'iace_problem{alert="IaceProposalWaiting",about="p-1"}': '1x10 stale'
     at: [2m]
 
+IaceStepSilencedKpis:
+  - situation: taken-back
+    series:
+      'iace_problem{alert="IaceStepSilencedKpis",to_do="Read its log"}': '1x10'
+    at: [14s]
+    labels: {}
+    text: 'one:8470 has taken back a step after which KPIs vanished.'
+  - situation: another-problem
+    series:
+      'iace_problem{alert="IacePlantDown"}': '1x60'
+    at: [1m]
+
 IaceKpiUnknown:
   - situation: unknown
     series:
