@@ -7,7 +7,7 @@ import socket
 
 import pytest
 
-from testbed.real.served_program import KPIS, ServedProgram
+from testbed.real.served_program import KPIS, START_S, ServedProgram
 from testbed.real.waiting import until
 
 pytestmark = pytest.mark.process
@@ -192,15 +192,18 @@ def test_a_cluster_with_kpis_of_its_own_stays_a_cluster(owner):
 
 
 def test_the_trial_of_a_killed_daemon_is_rolled_back(owner):
-    """No value helps, so the trial is still open when the daemon dies."""
-    with ServedProgram(lambda _: {"wait_ms": 60, "query_ms": 44}, {"pool": 5}) as program:
+    """The program stops ticking at the first step, so that only the background process can take that back."""
+    kpis = {"wait_ms": 60, "query_ms": 44}
+
+    def measure(parameters):
+        if parameters != {"pool": 5}:
+            program.routes[KPIS] = {"timestamp": START_S + program.ticks, **kpis}
+        return kpis
+
+    with ServedProgram(measure, {"pool": 5}) as program:
         owner.configure(program.url)
         owner.govern()
-
-        def has_stepped():
-            return program.parameters != {"pool": 5}
-
-        until(has_stepped)
+        until(lambda: KPIS in program.routes)
         owner.daemon.kill()
         owner.daemon.finish()
-        until(lambda: not has_stepped())
+        until(lambda: program.parameters == {"pool": 5})

@@ -1,8 +1,8 @@
 """Declares the routes and the JSON that IACE needs from a QECS cluster.
 
 The adapter and `iace doctor` check answers with these models. `docs/qecs/openapi.json` is generated from them.
-Unknown fields are ignored, and no type is converted: "0.97" and true are not numbers. Only parameters and an owner's
-KPIs may be decimal numbers in a text.
+Unknown fields are ignored, and no type is converted: "0.97" and true are not numbers. Only an owner's own KPIs and
+parameters may be decimal numbers in a text.
 """
 
 import math
@@ -32,7 +32,7 @@ from controller.cluster.ledger.amounts import exact, to_units
 from controller.runtime import plant
 from metrics.kpi import CATALOGUE
 from metrics.observation import Capability, Floats
-from metrics.parameters import Parameters
+from metrics.parameters import PARAMETER_BOUNDS, Parameters
 from metrics.readings import as_reading
 
 WHOLE_MAX = 2**63 - 1
@@ -263,9 +263,15 @@ class ParameterValues(Message):
 
     model_config = ConfigDict(extra="allow")
 
-    def numbers(self) -> Parameters:
-        """The members that are numbers, bounded as `as_reading` does."""
-        values = {name: as_reading(value) for name, value in (self.model_extra or {}).items()}
+    def numbers(self, *, is_of_program: bool = False) -> Parameters:
+        """The members that `as_reading` can read. The four of a QECS cluster must be JSON numbers."""
+        members = self.model_extra or {}
+        strict = () if is_of_program else PARAMETER_BOUNDS
+        values = {
+            name: as_reading(value)
+            for name, value in members.items()
+            if not (name in strict and isinstance(value, str))
+        }
         return Parameters.of({name: value for name, value in values.items() if not math.isnan(value)})
 
     def with_numbers(self, parameters: Parameters) -> dict[str, object]:

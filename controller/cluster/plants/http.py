@@ -229,6 +229,7 @@ class HttpPlant(Plant):
         position = feed.connect(end_time)
         if feed.has_qecs_kpis:
             return None
+        self._parameter_reader.is_of_program = True
         has_parameters = Capability.PARAMETERS in listed.capabilities if listed else self._serves_parameters(end_time)
         interval_s = listed.interval_s if listed else 0.0
         self._use_feed(feed, position, interval_s)

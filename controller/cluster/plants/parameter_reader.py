@@ -1,4 +1,4 @@
-"""Reads a cluster's parameters for each observation, so that a route that fails or hangs stops only healing."""
+"""Reads a server's parameters for each observation, so that a route that fails or hangs stops only healing."""
 
 import math
 from collections.abc import Callable
@@ -18,11 +18,13 @@ class ParameterReader:
     Attributes:
         problem: why the latest request has failed; "" if it has not.
         latest: the last answer, with the members that IACE does not know.
+        is_of_program: whether the server is an owner's program, so that no name has a meaning.
     """
 
     def __init__(self, client: Client, monotonic_s: Callable[[], float]) -> None:
         self.problem = ""
         self.latest = contract.ParameterValues()
+        self.is_of_program = False
         self._client = client
         self._monotonic_s = monotonic_s
         self._failures = 0
@@ -39,7 +41,7 @@ class ParameterReader:
         self._failures = 0
         self._next_attempt_time = -math.inf
         self.latest = answer.parameters
-        return answer.parameters.numbers()
+        return answer.parameters.numbers(is_of_program=self.is_of_program)
 
     def read_if_due(self, ends_s: float) -> Parameters | None:
         """The current parameters; None if the route fails, or has failed a moment ago."""

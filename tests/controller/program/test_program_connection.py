@@ -100,9 +100,10 @@ def test_a_declared_reading_is_checked_and_bounded(connect, others, sent, value,
 
 
 def test_a_write_keeps_the_form_of_each_parameter(connect):
-    server, plant = connect({"wait": 3}, parameters={"pool": "5", "share": "0.5", "huge": 1e308, "mode": "fast"})
-    plant.apply(plant.parameters() | {"pool": 8.0, "share": 0.25}, key="write", epoch=1)
-    assert server.parameters == {"pool": "8", "share": "0.25", "huge": 1e308, "mode": "fast"}
+    server, plant = connect({"wait": 3}, parameters={"pool": "5", "alpha": "0.5", "huge": 1e308, "mode": "fast"})
+    assert plant.parameters() == {"pool": 5.0, "alpha": 0.5, "huge": 1e15}
+    plant.apply(plant.parameters() | {"pool": 8.0, "alpha": 0.25}, key="write", epoch=1)
+    assert server.parameters == {"pool": "8", "alpha": "0.25", "huge": 1e308, "mode": "fast"}
 
 
 @pytest.mark.parametrize(
