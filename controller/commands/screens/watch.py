@@ -148,7 +148,7 @@ class _LiveView:
 
 
 def _is_fleet(tick: Current) -> bool:
-    return "unseen_nodes" in tick and "gravity_well_count" in tick and "coherence" not in tick
+    return "unseen_nodes" in tick and "coherence" not in tick and not tick.get("parameters")
 
 
 def _in_steady_order(servers: Sequence[NodeFields], troubled: Collection[str] = ()) -> list[NodeFields]:

@@ -725,7 +725,7 @@ def test_two_servers_are_enough(requests, of_run):
 
 
 def config_of(kind):
-    return SimpleNamespace(plant=SimpleNamespace(kind=kind))
+    return SimpleNamespace(plant=SimpleNamespace(kind=kind), is_program=False)
 
 
 ALL = [f"web-{number + 1}" for number in range(SIZE)]
