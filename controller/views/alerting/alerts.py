@@ -177,7 +177,7 @@ def runbook(name: str) -> str:
     return shipped_files.read_file("docs/runbooks", f"{by_name()[name].name}.md")
 
 
-def _kpi_alerts(advice: Mapping[str, Mapping[str, str]]) -> Iterator[Alert]:
+def _kpi_alerts(advice: Mapping[str, Mapping[str, Any]]) -> Iterator[Alert]:
     """A warning for each `healthy` limit in the catalogue, and a critical alert for each `critical` one.
 
     The configuration can add a critical limit, which the only alert of a KPI then reports, too.
