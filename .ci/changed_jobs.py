@@ -9,7 +9,7 @@ from gate_jobs import ROOT, SCOREBOARDS, TARGETS, UNFAMILIAR_CLUSTERS, Job
 # These jobs judge the whole product, so neither their names nor their imports show what they depend on.
 PATHS_BY_JOB = {
     "make deb deb-test": ("deploy/debian/",),
-    UNFAMILIAR_CLUSTERS: ("state/healing/", "state/nodes/effect/", "testbed/cluster/unfamiliar"),
+    UNFAMILIAR_CLUSTERS: ("state/healing/", "state/qecs/", "state/nodes/effect/", "testbed/cluster/unfamiliar"),
     "tests/situations/test_audit.py": ("state/nodes/",),
     "tests/situations/test_repair_audit.py": (
         "state/nodes/repair",

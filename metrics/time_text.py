@@ -34,6 +34,11 @@ def date_time(unix_s: float) -> str:
         return f"{unix_s:g} s"
 
 
+def month_of(unix_s: float) -> int:
+    """The month of a moment in UTC, from 1 to 12."""
+    return (_EPOCH + timedelta(seconds=unix_s)).month
+
+
 def time_of_day(unix_s: float, now_s: float) -> str:
     """A recent moment in a sentence: "12:44 UTC", with its date unless that is the one of `now_s`."""
     day, _, time = date_time(unix_s).partition(" ")

@@ -152,6 +152,8 @@ class Governor:
         self._now_s = now_s
         self._clock_s = clock_s
         self._react(draft, stimulus)
+        if self.state.trial is not None:
+            self._last_good_parameters = self.state.trial.previous
         self._update_repair_phase(draft)
         return draft.finish()
 
@@ -384,11 +386,8 @@ class Governor:
     def _follow_rollback(self, draft: Draft, assessed: inputs.Assessed) -> None:
         """Leave the SAFE_MODE of a failed rollback once the plant shows the last good parameters after all."""
         state = self.state
-        if state.trial is not None:
-            self._last_good_parameters = state.trial.previous
-        elif state.failed_rollback is not None:
-            return
-        if state.phase is not Phase.SAFE_MODE or state.safe_mode_cause is not EventKind.ROLLBACK_FAILED:
+        is_held = state.phase is Phase.SAFE_MODE and state.safe_mode_cause is EventKind.ROLLBACK_FAILED
+        if not is_held or state.failed_rollback is not None:
             return
         is_restored = assessed.parameters is not None and assessed.parameters == self._last_good_parameters
         if is_restored and self._settings.daemon and self.policy.safe_mode_auto_clear:

@@ -65,7 +65,7 @@ enters SAFE_MODE. The comment below lists all invariants, also those that other 
 # 27. Budgets and quorum refer to the servers that could serve now, without those that others have drained or that fail
 #     their health check. Enforced by `state/nodes/isolation.py`. Simulated as `unavailable_nodes_count`.
 # 28. Models do not learn from untrusted measurements, and no trial uses a model that does not match the present.
-#     Enforced by `state/governor.py` (`evidence_doubted`), `state/healing/expectations.py`. Simulated as
+#     Enforced by `state/governor.py` (`evidence_doubted`), `state/qecs/expectations.py`. Simulated as
 #     `doubted_evidence_is_not_learned`, `trials_use_a_current_model`.
 # 29. In a tick, no more servers are readmitted automatically than may be isolated in that time, and at least one. If no
 #     server is in service, neither this limit nor a back-off applies. Enforced by `state/nodes/returns/readmission.py`.

@@ -20,6 +20,7 @@ from controller.runtime.format_version import VERSION_KEY, read_document
 from controller.runtime.leadership.plant_lease import LEASE_S
 from controller.runtime.plant import ParameterSetter
 from controller.runtime.readmission_process import RELEASED, is_governed, overwrite
+from controller.runtime.system_names import PROGRAM
 from controller.views.report.event_text import changes
 from metrics.errors import IaceError, PlantUnavailableError
 from metrics.parameters import Parameters
@@ -27,7 +28,7 @@ from state.action import ApplyParameters
 from state.journal.records import UNDO, UNREAD_MAX_S, DurableState
 
 FILE = "trial.json"  # in the directory of a controller's journal
-FILE_VERSION = 2  # version 1 lacks `unread` and `sent_clock_s`
+FILE_VERSION = 2  # version 1 lacks `system`, and `unread` and `sent_clock_s` in its trial
 _LAST_LOOK_S = 1.0  # for each request while the controller stops
 _ACCESS = {"kind", "url", "user", "headers", "token_file", "password_file", "deadline_s"}
 
@@ -51,6 +52,7 @@ class TrialProcess(BackgroundProcess):
         access = config.plant.model_dump(include=_ACCESS, exclude_none=True)
         access |= {setting: str(value.absolute()) for setting, value in access.items() if isinstance(value, Path)}
         self._head = {VERSION_KEY: FILE_VERSION, "plant": access, "command": command}
+        self._head["system"] = PROGRAM if config.is_program else ""
         self._access = access
         self._file = file
         self._name = name
@@ -152,7 +154,7 @@ class LeftTrial(NamedTuple):
                 plant.apply(restored, key=trial["key"], epoch=trial["epoch"])
         if not dry_run:
             self._forget()
-        return "" if restored == present else changes(present.as_dict(), restored.as_dict())
+        return "" if restored == present else changes(present, restored, self.left.get("system", ""))
 
     def describe(self) -> list[str]:
         """Say which unverified values apply, and how to end that; nothing if none do."""
@@ -160,7 +162,7 @@ class LeftTrial(NamedTuple):
         try:
             rollback = self.roll_back(dry_run=True)
         except IaceError:
-            rollback = changes(trial["own"][0], trial["previous"])
+            rollback = changes(trial["own"][0], trial["previous"], self.left.get("system", ""))
             verb = "may still apply"
         else:
             verb = "still apply"

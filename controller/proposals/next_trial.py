@@ -78,7 +78,7 @@ def _try(
     unhealthy = f"{', '.join(situation.unhealthy)} ended outside limits."
     if change.direction == APPROVED_SEARCH:
         estimate = not_estimated("IACE has no model of this, and has not measured these values")
-        title = f"Search for better values, from {changes(old_values, new_values)} on"
+        title = f"Search for better values, from {changes(old_values, new_values, record.system)} on"
         summary = (
             f"{unhealthy} IACE would move the parameters in small steps within their ranges, and follow the KPIs. "
             "It keeps only values that it proves better, and otherwise restores the present ones."

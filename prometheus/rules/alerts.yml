@@ -924,7 +924,7 @@ groups:
           severity: 'warning'
           scope: 'controller'
         annotations:
-          summary: 'x'
+          summary: 'KPIs vanished after a step of a trial, and returned when IACE took it back.'
           description: '{{ $labels.instance }} has taken back a step after which KPIs vanished.'
           command: 'iace explain IaceStepSilencedKpis'
           runbook_url: 'http://{{ $labels.instance }}/runbooks/IaceStepSilencedKpis.md'

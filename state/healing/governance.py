@@ -32,7 +32,7 @@ class TrialGovernance(Trials):
         self._runner: TrialRunner | None = None  # of the latest trial
         self._present: Parameters | None = None  # the parameters that the system has last shown
         self._trial: Trial | None = None  # that has set them
-        self._cadence = silence.Cadence()
+        self._cadence = silence.Cadence(system.policy)
         self._repeater = RollbackRepeater()
         self._idle_ticks = 0
         self._observation_count = 0  # since the system was reached

@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from statistics import fmean
 
 from state.healing import HealingPolicy
-from state.healing.silence import READINGS_MIN, SILENT_MIN_S
+from state.healing.silence import READINGS_MIN, tolerated_s
 from state.healing.window import BLIND_FACTOR, Window, complete
 
 WINDOWS_MAX = 2  # windows over which an inconclusive trial is measured before it is given up
@@ -39,6 +39,7 @@ class Measurements:
         self.settled = Window(WINDOWS_MAX * policy.measure_ticks, policy.limits)
         self.fading_ticks = 0
         self._limits = policy.limits
+        self._tolerated_s = tolerated_s(policy)
         # The latest values of each KPI since its first one, in the ticks in which any KPI was known.
         self._readings: dict[str, deque[float]] = {}
         self._readings_kept = BLIND_FACTOR * policy.baseline_ticks
@@ -69,7 +70,7 @@ class Measurements:
     @property
     def vanished(self) -> tuple[str, ...]:
         """The unknown KPIs, if that has lasted."""
-        has_lasted = self._incomplete_ticks >= READINGS_MIN and self._now_s - self._complete_at_s >= SILENT_MIN_S
+        has_lasted = self._incomplete_ticks >= READINGS_MIN and self._now_s - self._complete_at_s >= self._tolerated_s
         return self.unknown if has_lasted else ()
 
     @property

@@ -35,7 +35,7 @@ ABORT_RISE = 0.03  # rise of the violation that ends a trial early
 FADING_FACTOR = 2  # wait for the effect of a trial to fade, as a multiple of the settling time
 REPLACED_TICKS = 2  # consecutive ticks with other values than those on trial, which others must have set
 DEADLINE_TICKS = 3600  # of at least a second; a search on a late system with many parameters needs half of that
-RETURN_WAIT_S = 30.0  # for the KPIs after a step back, besides the system's delay; a restart may take so long
+RETURN_FACTOR = 4.0  # KPIs have so many times as long to return after a step back as they may be missing after a step
 REPLACED = "other parameters were set during the trial; they are kept"
 OVERTAKEN = "somebody else has set parameters, which a pending write of IACE would replace; they are written again"
 BLIND = "the KPIs were unknown for too long"
@@ -152,7 +152,7 @@ class TrialRunner:
         delay_ticks = self._system.delay.ticks(record)
         is_prompt = delay_ticks <= self._policy.settle_ticks
         if trial.stepped_back_s is not None:
-            if moment.now_s - trial.stepped_back_s >= RETURN_WAIT_S:
+            if moment.now_s - trial.stepped_back_s >= RETURN_FACTOR * silence.tolerated_s(self._policy):
                 self.roll_back(draft, f"{reason}, and did not return after a step back", RollbackFault.PLANT)
             return
         # On a late system the cause is probably the latest step away from the owner's values, whatever has followed.
@@ -354,7 +354,7 @@ class TrialRunner:
         if trial.stage is Stage.SETTLING:
             # The transient belongs neither to the old parameters nor to the new ones.
             self._measurements.settled.clear()
-        has_kpis = self._measurements.recent.measure(1) is not None
+        has_kpis = bool(self._measurements.kpis)
         is_fresh = (
             bool(self.writes.shown) and tick.lag_s <= EVIDENCE_MAX_S
         )  # a backlog is no evidence about the present
@@ -364,7 +364,7 @@ class TrialRunner:
             if trial.blind_ticks >= BLIND_FACTOR * self._policy.measure_ticks:
                 self.roll_back(draft, BLIND, RollbackFault.PLANT)
             return
-        if is_fresh and self._step_on(draft, tick):
+        if is_fresh and has_kpis and self._step_on(draft, tick):
             return
         if not self.strategy.measures_delay:
             trial.blind_ticks = 0 if has_kpis else trial.blind_ticks + 1
@@ -496,7 +496,8 @@ class TrialRunner:
             if measurements.unknown:
                 self.roll_back(draft, f"{reason}, but {self._policy.limits.labels(measurements.unknown)} is unknown")
                 return
-            if breach := self._new_breach(min(len(measurements.settled) or self.trial.ticks, len(measurements.recent))):
+            ticks = len(measurements.settled) or self.trial.ticks or 1  # an interrupted trial may not have settled
+            if breach := self._new_breach(min(ticks, len(measurements.recent))):
                 self.roll_back(draft, breach, RollbackFault.VALUES)
                 return
         measured = measurements.settled_figures()

@@ -11,17 +11,24 @@ from typing import NamedTuple, Self
 
 from metrics.parameters import Parameters
 from state.governor_inputs import Assessed, Draft, known
+from state.healing import HealingPolicy
 from state.journal.records import HealingRecord, VanishedKpis
 from state.machine.event import EventKind
 
 READINGS_MIN = 3  # without a KPI, before it counts as vanished
-SILENT_MIN_S = 8.0  # so that a quick restart is no loss, and the step back still arrives within 10 s
+SILENT_MIN_S = 8.0  # so that a quick restart is no loss
+STEP_BACK_S = 2.0  # that the write may need
 GAPS_KEPT = 9
 RETURN_MAX_S = 300.0  # KPIs that return later say nothing about the step
 # A restart of the system for another reason looks the same, so a first bound does not last long.
 FIRST_BOUND_S = 86_400.0
 REPEATED_BOUND_S = 30 * 86_400.0
 KPIS_VANISHED = "kpis_vanished"  # the guard
+
+
+def tolerated_s(policy: HealingPolicy) -> float:
+    """For how long KPIs may be missing after a step: a system may restart in the time that it has to show a write."""
+    return max(SILENT_MIN_S, policy.verify_s - STEP_BACK_S)
 
 
 class Bounds(NamedTuple):
@@ -70,7 +77,8 @@ class Bounds(NamedTuple):
 class Cadence:
     """When the ticks of a system arrive, by the controller's monotonic clock; volatile."""
 
-    def __init__(self) -> None:
+    def __init__(self, policy: HealingPolicy) -> None:
+        self._tolerated_s = tolerated_s(policy)
         self._gaps_s: deque[float] = deque(maxlen=GAPS_KEPT)
         self._latest_s: float | None = None
 
@@ -97,7 +105,7 @@ class Cadence:
 
     def is_silent(self, received_s: float) -> bool:
         """Whether so many ticks are missing that the KPIs count as vanished."""
-        return self.silent_s(received_s) >= max(SILENT_MIN_S, (READINGS_MIN - 0.5) * self.tick_s)
+        return self.silent_s(received_s) >= max(self._tolerated_s, (READINGS_MIN - 0.5) * self.tick_s)
 
 
 def note_vanished(draft: Draft, trial: int, kpis: Sequence[str], bounds: Bounds) -> None:

@@ -15,7 +15,6 @@ from bisect import bisect_right
 from collections import defaultdict
 from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
-from datetime import UTC, datetime
 from enum import StrEnum
 from functools import cache, partial
 from itertools import pairwise
@@ -25,7 +24,7 @@ from typing import NamedTuple
 
 from metrics.fleet.detector.signals import AT_BALANCER, ERRORS, SLOW, UNANSWERED
 from metrics.number_text import UNIX_FROM_S
-from metrics.time_text import DAY_S, HOUR_S, MINUTE_S, date_time, duration
+from metrics.time_text import DAY_S, HOUR_S, MINUTE_S, date_time, duration, month_of
 from state.journal.incidents import RELAPSE_S, ServerIncident
 
 CHANCE_MAX = 0.001
@@ -301,7 +300,7 @@ def _across_clock_change(schedule: _Schedule, incidents: Sequence[list[Occurrenc
     half_s = schedule.period_s / 2
     candidates = [schedule]
     for change_s in (schedule.incidents[0][0].since_s - half_s, schedule.incidents[-1][0].since_s + half_s):
-        month = datetime.fromtimestamp(min(change_s, _LATEST_S), UTC).month
+        month = month_of(min(change_s, _LATEST_S))
         for step_s in (-HOUR_S, HOUR_S) if month in _CLOCK_CHANGE_MONTHS else ():
             longer = _schedules(incidents, schedule.period_s, partial(_changed_offset, schedule.zone, change_s, step_s))
             candidates += (candidate for candidate in longer if members <= set(map(id, candidate.incidents)))

@@ -94,9 +94,7 @@ class Program(Plant):
     def apply(self, parameters, **_):
         if not self.takes_writes:
             raise PlantUnavailableError("503")
-        workers = parameters["workers"]
-        if workers not in (self.values["workers"], *(values["workers"] for values in self.past)):
-            workers = min(math.ceil(workers / self.multiple) * self.multiple, self.cap)
+        workers = min(math.ceil(parameters["workers"] / self.multiple) * self.multiple, self.cap)
         self.values = {**parameters, "workers": float(workers)}
 
 

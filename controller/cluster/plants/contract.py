@@ -75,7 +75,7 @@ def as_number(value: object) -> float:
 
 def _in_form_of(shown: object, value: float) -> object:
     """A parameter's new value in the type that the server has shown: a text, a whole number or a fraction."""
-    number = int(value) if isinstance(shown, int | str) and value.is_integer() else value
+    number = int(value) if isinstance(shown, int | str | None) and value.is_integer() else value
     return str(number) if isinstance(shown, str) else number
 
 

@@ -111,7 +111,7 @@ class HttpPlant(Plant):
         end_time = time.monotonic() + deadline_s
         try:
             listed = self._client.find(contract.CAPABILITIES, end_time)
-            self._parameter_reader = ParameterReader(self._client, self._monotonic_s)
+            self._parameter_reader.forget_failures()
             info = self._connect_program(listed, end_time) or self._connect_cluster(listed, end_time)
             unannounced = info.capabilities - {Capability.COMMIT} if listed is None else frozenset()
             self._info = replace(info, unannounced=unannounced)
@@ -240,6 +240,7 @@ class HttpPlant(Plant):
 
     def _connect_cluster(self, listed: contract.Capabilities | None, end_time: float) -> PlantInfo:
         """Connect to a QECS cluster; `listed` is None if it lists no capabilities."""
+        self._parameter_reader.is_of_program = False
         info = self._connect_feed(listed or self._discover_capabilities(end_time), end_time)
         # The audit of a list goes on even if a proxy has answered 404 for its routes during this connection.
         is_list = listed is None or not info.has_chain

@@ -18,13 +18,13 @@ class ParameterReader:
     Attributes:
         problem: why the latest request has failed; "" if it has not.
         latest: the last answer, with the members that IACE does not know.
-        is_of_program: whether the server is an owner's program, so that no name has a meaning.
+        is_of_program: whether the server may be an owner's program, so that no name has a meaning.
     """
 
     def __init__(self, client: Client, monotonic_s: Callable[[], float]) -> None:
         self.problem = ""
         self.latest = contract.ParameterValues()
-        self.is_of_program = False
+        self.is_of_program = True
         self._client = client
         self._monotonic_s = monotonic_s
         self._failures = 0
@@ -37,9 +37,7 @@ class ParameterReader:
         except PlantError as error:
             self.note_failure(error)
             raise
-        self.problem = ""
-        self._failures = 0
-        self._next_attempt_time = -math.inf
+        self.forget_failures()
         self.latest = answer.parameters
         return answer.parameters.numbers(is_of_program=self.is_of_program)
 
@@ -51,6 +49,12 @@ class ParameterReader:
             return self.read(ends_s)
         except PlantError:
             return None
+
+    def forget_failures(self) -> None:
+        """Ask at the next observation, because the route has answered, or the connection is new."""
+        self.problem = ""
+        self._failures = 0
+        self._next_attempt_time = -math.inf
 
     def note_failure(self, error: PlantError) -> None:
         """Postpone the next request."""

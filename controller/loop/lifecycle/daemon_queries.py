@@ -552,7 +552,9 @@ class DaemonQueries(ABC):
         for record in reversed(status.durable.proposals.values()):
             if not only or record.id in only:
                 content, damage = _read_proposal_file(record, self._directory / PROPOSALS)
-                document: ProposalFields = json.loads(content) if content else _proposal_from_journal(record, damage)
+                document: ProposalFields = (
+                    json.loads(content) if content else _proposal_from_journal(record, damage, self.system)
+                )
                 if record.over and record.approved_by:
                     document["outcome"] = outcome(record, document.get("expectation", {}))
                 yield {
@@ -646,13 +648,13 @@ def _read_proposal_file(record: ProposalRecord, directory: Path) -> tuple[bytes,
     return (content, None) if is_same else (b"", "its file has been changed since it was written")
 
 
-def _proposal_from_journal(record: ProposalRecord, damage: str | None) -> ProposalFields:
+def _proposal_from_journal(record: ProposalRecord, damage: str | None, system: str) -> ProposalFields:
     """A proposal with only the facts in the journal, because it has no file or a changed one."""
     settings = record.settings or {}
     parameters = record.parameters or {}
     previous = record.previous or {}
     if damage is None:
-        title = f"Try {changes(previous, parameters)}"
+        title = f"Try {changes(previous, parameters, system)}"
         summary = f"Submitted by {record.approved_by}. IACE keeps the values if they help, or if the limits hold."
     else:
         title = damage[0].upper() + damage[1:]

@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from controller.runtime.suggestions import joined
+from controller.runtime.system_names import PROGRAM
 from controller.views.report.former_answers import former_refusal
 from metrics.figures import BlindSpot, symptom_of
 from metrics.kpi import ERROR_RATIO, KPI_LABELS, REPORTED_ERRORS, SLOW_RATIO, SLOW_TIME, Kpi
@@ -95,7 +96,8 @@ class Vocabulary:
 @cache
 def vocabulary(system: str = "") -> Vocabulary:
     """The terms for a governed system, by its name or by `plant.kind`; by default those of the journal."""
-    return Vocabulary(**texts()["vocabulary"]["fleet" if system == "fleet" else "cluster"])
+    vocabularies = texts()["vocabulary"]
+    return Vocabulary(**vocabularies.get(system, vocabularies["cluster"]))
 
 
 def because(guard: str, observed: float, limit: float, servers: int = 0, terms: Vocabulary | None = None) -> str:
@@ -179,7 +181,7 @@ def sentence(
     terms = terms or replace(vocabulary(), node=vocabulary(system or "fleet").node)
     for text in [alternatives] if isinstance(alternatives, str) else alternatives:
         with suppress(KeyError, TypeError, ValueError):  # a journal of another version may lack the data
-            return str(text.format_map(_Fields(event.data, format_time, terms)))
+            return str(text.format_map(_Fields({**event.data, "system": system}, format_time, terms)))
     return event.kind.value.replace("_", " ").lower()
 
 
@@ -209,9 +211,11 @@ def named(nodes: Sequence[str], total: int | None = None) -> str:
     return joined(nodes, NAMED_MAX, total=total)
 
 
-def changes(old: Mapping[str, float], new: Mapping[str, float]) -> str:
+def changes(old: Mapping[str, float], new: Mapping[str, float], system: str = "") -> str:
     """Format the difference of two sets of parameters with the names that operators know, e.g. "λ1 0.3 → 0.375"."""
     labels = {"lambda1": "λ1", "lambda2": "λ2", "alpha": "α", "action_cost_limit": "I_lim"}
+    if system == PROGRAM:  # its names mean nothing
+        labels = {}
     return ", ".join(
         f"{labels.get(name, name)} {quantity(old[name])} → {quantity(new[name])}"
         for name in {**labels, **new}
@@ -450,6 +454,9 @@ def _measured_text(data: Json) -> str:
     if data.get("replaced"):
         raise KeyError("measured")
     kpis = {name: value for name, value in data["measured"].items() if not _NOT_A_RESULT.fullmatch(name)}
+    if data["system"] == PROGRAM:  # its names mean nothing
+        names = (name for name in data["measured"] if name in kpis or name == "delta_entropy")
+        return ", ".join(f"{name} {quantity(data['measured'][name])}" for name in names)
     return ", ".join(
         [
             *(f"{label} {kpis[name]:.3f}" for name, label in KPI_LABELS.items() if name in kpis),
@@ -517,7 +524,7 @@ _COMPUTED: Mapping[str, Callable[[Json], str]] = {
     "because": _reason_text,
     "benefit_text": benefit,
     "by_hand": lambda data: by_hand(data.get("by", POLICY)),
-    "changed_parameters": lambda data: changes(data["from"], data["to"]),
+    "changed_parameters": lambda data: changes(data["from"], data["to"], data["system"]),
     "changed_settings": lambda data: ", ".join(data["changed"]),
     "bounds_text": bounds_text,
     "bounds_duration": lambda data: duration(data["for_s"]),

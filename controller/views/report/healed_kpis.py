@@ -23,9 +23,10 @@ def healing_result(record: RunRecord) -> list[str]:
     figures = {trial.trial: "; ".join(_better_kpis(trial, record.catalogue)) for trial in trials}
     helpful = [trial for trial in trials if trial.trial in effects and figures[trial.trial]][-TRIALS_MAX:]
     lines = [
-        f"{effects[trial.trial]} by {changes(trial.before, trial.after)}: {figures[trial.trial]}" for trial in helpful
+        f"{effects[trial.trial]} by {changes(trial.before, trial.after, record.system)}: {figures[trial.trial]}"
+        for trial in helpful
     ]
-    if helpful and (later := changes(helpful[-1].after, trials[-1].after)):
+    if helpful and (later := changes(helpful[-1].after, trials[-1].after, record.system)):
         lines.append(f"changed since then: {later}")
     return lines
 

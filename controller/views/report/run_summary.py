@@ -519,7 +519,16 @@ def _healing(record: RunRecord) -> Iterator[str]:
         figures = (_before_after(trial, name) for name in totals)
         kpi_rows = _kpis_of_trial(trial, record)
         needed = ", ".join(f"{name} {without or before} → {after}" for name, before, without, after in kpi_rows)
-        rows.append((str(trial.trial), changes(trial.before, trial.after), needed, trial.reason, *figures, outcome))
+        rows.append(
+            (
+                str(trial.trial),
+                changes(trial.before, trial.after, record.system),
+                needed,
+                trial.reason,
+                *figures,
+                outcome,
+            )
+        )
     yield from ("## Healing", "")
     yield from markdown_table(rows)
 

@@ -69,8 +69,8 @@ def reckless(seed, *, chance_of_step=0.03):
 
 PROGRAMS = st.builds(
     Program,
-    multiple=st.sampled_from((1, 1, 3, 8)),
-    cap=st.sampled_from((math.inf, 16.0)),
+    multiple=st.sampled_from((1, 1, 5)),
+    cap=st.sampled_from((math.inf, 15.0)),
     refuses_above=st.sampled_from((math.inf, 14.0, 24.0)),
     dies_above=st.sampled_from((math.inf, 12.0, 17.0, 30.0)),
     death=st.sampled_from(DEATHS),
@@ -128,15 +128,15 @@ class Referee:
         elif event.kind is E.TRIAL_KEPT and event.data["replaced"]:
             assert self.has_other_writer, "rule 3: IACE's own values were taken for somebody else's"
         elif event.kind is E.TRIAL_KEPT:
-            assert not program.is_dead, "rule 5: values were kept without their KPIs"
+            assert program.now_s not in program.dead_s, "rule 5: values were kept without their KPIs"
             assert not (program.unknown and event.data["healed"]), "rule 5: healed, with an unknown KPI"
-            is_new_breach = self.before["workers"] <= program.refuses_above < program.values["workers"]
+            is_new_breach = self.before["workers"] <= program.refuses_above < program.past[-1]["workers"]
             assert program.unknown or not is_new_breach, "rule 4: values were kept that break a limit"
 
     def _check_values(self):
         program, state = self.program, self.stage.state
         assert self.persons in (None, program.values["cache"]), "rule 3: a person's value was undone"
-        if program.is_dead and program.now_s > self.excused_s + OUTAGE_MAX_S:
+        if program.now_s in program.dead_s and program.now_s > self.excused_s + OUTAGE_MAX_S:
             assert program.outages_s[-1] <= OUTAGE_MAX_S, "rules 1 and 2: a fatal step has stayed"
         if state.trial is None and state.failed_rollback is None:
             kept = {name: tuned.healed for name, tuned in state.tuned.items()}
@@ -211,7 +211,7 @@ def test_kpis_that_do_not_return_after_the_step_back_give_no_bound():
     assert stage.until(E.TRIAL_KEPT, 1500).data["healed"]
 
 
-@pytest.mark.parametrize(("alteration", "workers"), [({"multiple": 8}, {24, 32}), ({"cap": 16.0}, {16})])
+@pytest.mark.parametrize(("alteration", "workers"), [({"multiple": 10}, {20, 30}), ({"cap": 16.0}, {16})])
 def test_a_program_that_rounds_or_caps_is_healed(alteration, workers):
     """Rule 3: the values are IACE's own, so the owner's stay the usual ones."""
     stage = healed(**alteration)
@@ -235,8 +235,8 @@ def test_proven_values_return_at_once_after_each_restart_of_the_program():
 
 
 def test_a_gain_does_not_buy_a_breach_of_a_limit_of_zero():
-    """Rule 4: neither the search nor a person's values get past it."""
-    stage = healed(refuses_above=16.0)
+    """Rule 4: neither the search nor a person's values get past it, however much they gain."""
+    stage = healed(needed=400.0, refuses_above=16.0)
     assert 10 < stage.program.values["workers"] <= 16
     proposal = submitted(stage, workers=17.0)
     assert proposal.status is ProposalStatus.ROLLED_BACK

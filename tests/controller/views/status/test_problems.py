@@ -26,7 +26,7 @@ from state.action import ExemptionKind
 from state.exit_codes import ExitCode
 from state.healing import HealingPolicy
 from state.healing.declarations import Tunable
-from state.journal.records import ProposalRecord, ProposalStatus
+from state.journal.records import HealingRecord, ProposalRecord, ProposalStatus
 from state.journal.repair_records import FailedProgram
 from state.machine.event import Event, EventKind, Phase
 from state.nodes.guards.guards import Guard
@@ -163,6 +163,8 @@ def test_a_problem_is_reported_while_it_exists(alert):
         state = {"failed_programs": {"1/": FailedProgram("", 1, "web-1", "it ended with exit code 1", "", 5.0)}}
     if alert == "IaceProposalWaiting":
         state = {"proposals": {"p-1": ProposalRecord("p-1", ProposalStatus.PROPOSED, 5.0, parameters={"pool": 7})}}
+    if alert == "IaceStepSilencedKpis":
+        state = {"healing": HealingRecord(0.1, 0.2, highest={"pool": 7.0}, bounded_s=5.0)}
     still = alert == "IaceObservationStale"
     assert detector.detect(status_after(0), replace(WELL, stores=stored()), NOON) == ()
     # A backlog shows after five minutes, servers without a verdict after ten, a halt once ten ticks are missing.
