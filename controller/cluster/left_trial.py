@@ -25,7 +25,7 @@ from controller.views.report.event_text import changes
 from metrics.errors import IaceError, PlantUnavailableError
 from metrics.parameters import Parameters
 from state.action import ApplyParameters
-from state.journal.records import UNDO, UNREAD_MAX_S, DurableState
+from state.journal.records import UNDO, DurableState, is_recent_step
 
 FILE = "trial.json"  # in the directory of a controller's journal
 FILE_VERSION = 2  # version 1 lacks `system`, and `unread` and `sent_clock_s` in its trial
@@ -134,14 +134,14 @@ class LeftTrial(NamedTuple):
             IaceError: the system does not answer or refuses, or a file with a secret cannot be read.
         """
         trial = self.left["trial"]
-        is_recent = time.time() - (trial.get("sent_clock_s") or 0.0) <= UNREAD_MAX_S
+        is_recent = is_recent_step(trial.get("sent_clock_s"), time.time())
         unread = tuple(trial["unread"]) if is_recent and trial["unread"] else None
         rollback = ApplyParameters(trial["key"], Parameters.of(trial["previous"]), tuple(trial["own"]), unread)
         with self._setter() as (plant, deadline_s):
             try:
                 present = plant.parameters()
             except PlantUnavailableError:
-                if dry_run:
+                if dry_run or not is_recent:
                     raise
                 present = Parameters.of(trial["own"][0])  # a system that the trial has broken may still take a write
             is_ours = True

@@ -430,8 +430,9 @@ class HealingSettings(Section):
     min_effect: float = _number(0.002, "1", ge=0)
     """Smallest change of the constraint violation that counts as an effect."""
     verify_s: float = _number(10.0, "s", gt=0)
-    """How long a change may stay unverified by the plant before it counts as failed. A cluster that may show
-    its writes late gets at least 120 s."""
+    """How long a change may stay unverified by the plant before it counts as failed. A system that may show
+    its writes late gets at least 120 s. A step after which the KPIs are missing is taken back within this time, or
+    within 10 s if that is longer."""
     supply_tolerance: float = _number(0.03, "1", ge=0)
     """Share by which the supply may differ from its start before α is adjusted."""
     alpha_step: float = _number(0.5, "1", gt=0, le=2)

@@ -184,9 +184,13 @@ class Controller:
         if self.is_plant_silent:
             raise PlantUnavailableError(f"there were no new measurements for {self._patience_s:g} s")
 
-    def watch_trial(self, executor: ActionExecutor, decided: Callable[[DurableState, float], None]) -> None:
+    def watch_trial(
+        self, plant: Plant, clock: Clock, run_id: str, decided: Callable[[DurableState, float], None]
+    ) -> None:
         """Take a trial back without a connection, through the plant's parameters alone; errors as for `submit`."""
-        unmeasured = self._unmeasured(executor.plant, executor.clock)
+        epoch = self.governor.state.epoch
+        executor = ActionExecutor(plant, clock, run_id=f"{run_id}/{epoch}/unconnected", epoch=epoch)
+        unmeasured = self._unmeasured(plant, clock)
         stimuli: list[Stimulus] = [] if unmeasured is None else [unmeasured]
         while stimuli:
             decision = self.submit(stimuli.pop())

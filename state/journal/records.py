@@ -494,9 +494,13 @@ class Trial:
 
     def rollback(self, key: str, clock_s: float | None) -> ApplyParameters:
         """The action that takes the trial's own values back at this Unix time."""
-        age_s = math.inf if clock_s is None or self.sent_clock_s is None else clock_s - self.sent_clock_s
-        unread = self.latest_step() if not self.applied and age_s <= UNREAD_MAX_S else None
+        unread = self.latest_step() if not self.applied and is_recent_step(self.sent_clock_s, clock_s) else None
         return ApplyParameters(key, Parameters.of(self.previous), self.own_settings(), unread)
+
+
+def is_recent_step(sent_clock_s: float | None, clock_s: float | None) -> bool:
+    """Whether a step is so recent that values which nobody has read still count as its own, not as a person's."""
+    return sent_clock_s is not None and clock_s is not None and clock_s - sent_clock_s <= UNREAD_MAX_S
 
 
 RECORDS_KEPT = 256  # above this number the oldest closed ones are dropped; the journal keeps them

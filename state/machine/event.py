@@ -182,7 +182,7 @@ class Phase(StrEnum):
     ISOLATING = "ISOLATING", 5, "an isolation or re-admission is not yet verified"
     HEALING = "HEALING", 6, "a parameter trial or a repair is under way"
     PHASE_IV = "PHASE_IV", 7, "proposals and self-healing"
-    SAFE_MODE = "SAFE_MODE", 8, "observes and alerts, but changes nothing"
+    SAFE_MODE = "SAFE_MODE", 8, "observes and alerts, but starts no action"
     PAUSED = "PAUSED", 9, "held by an operator"
     COHERENT_LOCK = "COHERENT_LOCK", 200, "all phases passed, KPIs within limits"
     CRITICAL_DISSONANCE = "CRITICAL_DISSONANCE", 500, "the run ended without coherent lock"

@@ -207,13 +207,13 @@ def test_validly_chained_entries_are_checked(path, body, epoch, message):
         read(path)
 
 
-@pytest.mark.parametrize("version", ["9", "99", "x", "-1", ""])
+@pytest.mark.parametrize("version", ["10", "99", "x", "-1", ""])
 def test_a_newer_or_garbled_schema_is_refused(path, version):
     """The file is not changed."""
     edit(path, ("UPDATE meta SET value = ? WHERE name = 'schema_version'", (version,)))
     content_before = path.read_bytes()
     for read_only in (False, True):
-        with pytest.raises(BadDataError, match=f"expected journal schema 8, got {version}: use a newer IACE"):
+        with pytest.raises(BadDataError, match=f"expected journal schema 9, got {version}: use a newer IACE"):
             Journal(path, read_only=read_only)
     assert path.read_bytes() == content_before
 

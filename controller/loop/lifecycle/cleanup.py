@@ -20,7 +20,7 @@ from controller.runtime.data_dir import JOURNAL, OPEN, run_directory, run_number
 from controller.runtime.plant import Plant
 from metrics.errors import PlantError, PlantRefusedError
 from state.journal.journal import Journal
-from state.journal.records import DurableState, Trial
+from state.journal.records import DurableState, Trial, is_recent_step
 from state.journal.replay import replay
 from state.machine.state_machine import PhaseMachine
 
@@ -86,7 +86,8 @@ class Cleanup:
 
     def _roll_back(self, trial: Trial, *, key: str, epoch: int) -> None:
         """Take the trial's own values back. Values that IACE did not set stay, and are reported."""
-        rollback = replace(trial.rollback(key, time.time()), is_forced=True)
+        clock_s = time.time()
+        rollback = replace(trial.rollback(key, clock_s), is_forced=is_recent_step(trial.sent_clock_s, clock_s))
         before = write_parameters(self.plant, rollback, key=key, epoch=epoch)
         parameters = rollback.applied_to(before or rollback.parameters)
         for name, value in parameters.only(trial.previous).items():

@@ -17,7 +17,6 @@ from controller.config.loader import fingerprint
 from controller.config.policies import assessor, governor_settings
 from controller.config.settings import Config
 from controller.loop.controller import LOST, Connection, Controller
-from controller.loop.executor import ActionExecutor
 from controller.loop.lifecycle import cleanup
 from controller.loop.lifecycle.phase_runner import PhaseRunner
 from controller.loop.lifecycle.plant_identity import PLANT_NOTE, note_plant, require_same_plant
@@ -302,9 +301,7 @@ class PlantConnection:
         if not (state.trial or state.failed_rollback) or self.lease.refused_by:
             return
         if self.journal.noted(PLANT_NOTE) == self.system.plant_name:
-            name = f"{self.record.run_id}/{state.epoch}/unconnected"
-            executor = ActionExecutor(self.plant, self.plant_clock, run_id=name, epoch=state.epoch)
-            self.controller.watch_trial(executor, self.follower.decided)
+            self.controller.watch_trial(self.plant, self.plant_clock, self.record.run_id, self.follower.decided)
 
     def start(
         self, config: Config, info: PlantInfo, epoch: int, facts: Mapping[str, object], *, recovering: bool = False

@@ -326,6 +326,7 @@ def test_simulated_actions_succeed():
     clock.now_s = 20.0
     executor.carry_out(RestoreNode("k3", "b"))
     assert (past.out_until_s, past.readmitted_s) == ({"a": 35.0}, {"b": 20.0})
+    past.recorded = Parameters()
     executor.carry_out(ApplyParameters("k4", Parameters(lambda1=0.4)))
     assert past.parameters() == Parameters(lambda1=0.4)
 

@@ -204,7 +204,7 @@ def test_faults_of_phase_iii_are_not_reported_as_anomalies(published):
 )
 def test_parameters_are_kept_once_the_plant_has_answered(error, requests):
     """A plant that does not answer is asked again; any answer is final."""
-    plant = Mock(keep_trial=Mock(side_effect=error))
+    plant = Mock(parameters=Parameters, keep_trial=Mock(side_effect=error))
     executor = ActionExecutor(plant, SystemClock(), run_id="run", epoch=1)
     executor.keep_trial()
     assert not plant.keep_trial.called

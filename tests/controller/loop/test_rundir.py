@@ -2,6 +2,7 @@
 
 import os
 import shutil
+import time
 from types import SimpleNamespace
 from unittest.mock import Mock, call
 
@@ -131,7 +132,7 @@ def test_changes_are_undone(tmp_path):
         call.clear("d", key="new/after-1/clear-d", epoch=7),
         call.restore("n3", key="new/after-1/restore-d", epoch=7),
         call.parameters(),
-        call.apply(Parameters.of(LAMBDAS), key="new/after-1/parameters", epoch=7),
+        call.apply(Parameters.of(LAMBDAS), key="new/after-1/parameters", epoch=7, trial=False),
     ]
     assert after.messages == ["fault d ended", "n3 restored", "parameters back to the last good value"]
     assert after.complete
@@ -152,6 +153,14 @@ def test_parameters_that_cannot_be_read_are_not_overwritten(tmp_path):
     plant = Mock(parameters=Mock(side_effect=PlantUnavailableError("no answer")))
     assert not cleared(tmp_path, plant, *PASSED, TRIAL).complete
     assert not plant.apply.called
+
+
+def test_a_step_that_has_just_broken_the_plant_is_taken_back_unread(tmp_path):
+    """A plant that cannot report its parameters may still take a write."""
+    plant = Mock(parameters=Mock(side_effect=PlantUnavailableError("no answer")))
+    recent = Event(TRIAL.kind, TRIAL.at_s, {**TRIAL.data, "sent_clock_s": time.time()})
+    assert cleared(tmp_path, plant, *PASSED, recent).complete
+    assert plant.apply.call_args.args == (Parameters.of(LAMBDAS),)
 
 
 def test_steps_without_an_answer_are_repeated(tmp_path):

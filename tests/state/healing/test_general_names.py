@@ -17,7 +17,8 @@ QECS_WORDS = re.compile(
     re.IGNORECASE,
 )
 PARAMETER_NAMES = (*PARAMETER_BOUNDS, "a", "z", "violation", "search")
-KPI_NAMES = (*EVERY_KPI, "a", "z", "alpha")
+REFUSED = "objective"  # by the configuration, because the exports have a field with this name
+KPI_NAMES = (*(name for name in EVERY_KPI if name != REFUSED), "a", "z", "alpha")
 
 
 @pytest.mark.quick

@@ -563,7 +563,7 @@ def test_documentation_can_be_read(agent):
         "iace://docs/report.schema.json",
     } <= resources.keys()
     assert resources["iace://docs/runbooks/IaceStorm.md"].mime_type == "text/markdown"
-    assert "- SAFE_MODE: observes and alerts, but changes nothing" in texts["iace://glossary"]
+    assert "- SAFE_MODE: observes and alerts, but starts no action" in texts["iace://glossary"]
     assert "- `action_cost` (1): I_eff" in texts["iace://glossary"]
     assert texts["iace://docs/runbooks/IaceStorm.md"].startswith("# IaceStorm")
     assert json.loads(texts["iace://docs/proposal.schema.json"])["title"] == "IACE improvement proposal"

@@ -141,7 +141,7 @@ def status_after(tick, *verdicts, alert="", catalogue=CATALOGUE, phase="GOVERNIN
         catalogue=catalogue,
         healing=HealingPolicy(parameters=(Tunable("pool", 2, 80, 1, mode=Mode.APPROVE),)),
         clears_storms=True,
-        unix_s=PlantCalendar().unix_s,
+        unix_s=float if alert == "IaceStepSilencedKpis" else PlantCalendar().unix_s,
     )
 
 
@@ -164,7 +164,7 @@ def test_a_problem_is_reported_while_it_exists(alert):
     if alert == "IaceProposalWaiting":
         state = {"proposals": {"p-1": ProposalRecord("p-1", ProposalStatus.PROPOSED, 5.0, parameters={"pool": 7})}}
     if alert == "IaceStepSilencedKpis":
-        state = {"healing": HealingRecord(0.1, 0.2, highest={"pool": 7.0}, bounded_s=5.0)}
+        state = {"healing": HealingRecord(0.1, 0.2, highest={"pool": 7.0}, bounded_s=NOON + 1)}
     still = alert == "IaceObservationStale"
     assert detector.detect(status_after(0), replace(WELL, stores=stored()), NOON) == ()
     # A backlog shows after five minutes, servers without a verdict after ten, a halt once ten ticks are missing.
