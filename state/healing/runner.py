@@ -100,6 +100,11 @@ class TrialRunner:
             self._follow_writes(draft, moment)
             self._leave_silence(draft, moment, self._measurements.judged)
         else:  # a new process has not reached the system's KPIs yet
+            trial = self.trial
+            if trial.stage is Stage.APPLYING and trial.proposed == self.writes.shown and not self.strategy.is_final:
+                # No tick has come since this step, so it may be what has silenced them.
+                before, _ = trial.journaled.latest_step()
+                self._note_vanished(draft, self._measurements.judged, Parameters.of(before), trial.proposed)
             self.reconcile(draft, moment.received_s, RESTART)
         if not is_connected:
             self.roll_back(draft, BLIND, RollbackFault.PLANT)
@@ -158,18 +163,22 @@ class TrialRunner:
         # On a late system the cause is probably the latest step away from the owner's values, whatever has followed.
         latest = (trial.left, trial.proposed)
         safe, fatal = latest if is_prompt or trial.outward_step is None else trial.outward_step
-        if record is not None:
-            usual = self._system.tuning(draft.state, trial.proposed).usual
-            silence.note_vanished(draft, trial.journaled.number, kpis, Bounds.of_step(usual, safe, fatal))
-        for strategy in self._system.strategies:
-            strategy.note_refusal(fatal)
-        trial.silencing.add(fatal)
+        self._note_vanished(draft, kpis, safe, fatal)
         is_latest = (safe, fatal) == trial.outward_step == latest or (is_prompt and safe != fatal)
         if is_latest and safe != trial.previous and safe not in trial.silencing and not trial.ending:
             trial.stepped_back_s = moment.now_s
             self._take_step(draft, safe, reason)
         else:
             self.roll_back(draft, reason, RollbackFault.VALUES)
+
+    def _note_vanished(self, draft: Draft, kpis: Sequence[str], safe: Parameters, fatal: Parameters) -> None:
+        """Record that these KPIs have vanished after a step from `safe` to `fatal`, so that it is not repeated."""
+        if draft.state.healing is not None:
+            usual = self._system.tuning(draft.state, self.trial.proposed).usual
+            silence.note_vanished(draft, self.trial.journaled.number, kpis, Bounds.of_step(usual, safe, fatal))
+        for strategy in self._system.strategies:
+            strategy.note_refusal(fatal)
+        self.trial.silencing.add(fatal)
 
     def _note_step(self, draft: Draft, old: Parameters, new: Parameters) -> None:
         """Remember where a step has come from, in case the KPIs vanish."""

@@ -168,6 +168,7 @@ class LoopStage:
         self._controller = Controller(
             self.settings, journal=outputs, publisher=outputs, clock=self._clock, time=time, state=state
         )
+        self._wait_for(plant)
         connection = Connection(
             plant=plant,
             info=plant.info,
@@ -181,6 +182,9 @@ class LoopStage:
             programs=self._programs,
         )
         self._loop = self._controller.connect(connection)
+
+    def _wait_for(self, plant: Plant) -> None:
+        """Let a new controller wait until the plant answers, if that can take time."""
 
     def _reconnect(self, down_s: float) -> Plant:
         """Let time pass, and return the connected plant for a new process.

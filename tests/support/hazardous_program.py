@@ -114,6 +114,11 @@ class GovernedProgram(LoopStage):
     def _advance(self):
         self.program.advance()
 
+    def _wait_for(self, plant):
+        while plant.is_dead and plant.death != "null" and self.state.trial:
+            self._controller.watch_trial(plant, self._clock, "test", lambda *_: None)
+            plant.advance()
+
     def _reconnect(self, down_s):
         for _ in range(round(down_s)):
             self.program.advance()

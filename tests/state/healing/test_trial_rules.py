@@ -199,6 +199,18 @@ def test_a_fatal_step_is_taken_back_once_and_the_gain_before_it_stays(death):
     assert stage.program.outages_s == [8]
 
 
+def test_a_fatal_step_is_not_repeated_after_a_crash_in_its_outage():
+    """Rules 1 and 2: the new controller cannot connect, but takes the step back and learns the bound."""
+    program = Program(dies_above=17.0, death="silent")
+    stage = GovernedProgram(program)
+    while not program.is_dead:
+        stage.tick()
+    stage.restart(down_s=2)
+    stage.tick(900)
+    assert len(program.outages_s) == 1
+    assert 10 < program.values["workers"] <= 17
+
+
 def test_kpis_that_do_not_return_after_the_step_back_give_no_bound():
     """Rule 2: the cause was something else, such as a night without requests."""
     program = Program()
