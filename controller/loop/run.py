@@ -267,7 +267,8 @@ class _Run:
         self._journal.note("run_name", record.run_id if info.real_time else "run")
         record.plant = info.name
         recovering = connection.clear_up(self._leftovers, epoch, record.run_id)
-        connection.controller.time = PlantTime(live=info.real_time, clock=SteadyClock().now_s)
+        clock = SteadyClock().now_s if info.real_time else None  # so that equal virtual runs have equal journals
+        connection.controller.time = PlantTime(live=info.real_time, clock=clock)
         facts = {"seed": record.seed, "scenario": record.scenario, "ticks": record.ticks}
         session = connection.start(self._config, info, epoch, facts, recovering=recovering)
         self._loop = session.loop
