@@ -15,7 +15,7 @@ PYTEST := PYTHONDONTWRITEBYTECODE= OPENBLAS_NUM_THREADS=1 $(BIN)/python -m pytes
 
 .DEFAULT_GOAL := help
 .NOTPARALLEL:
-.PHONY: help run stack demo-fleet has-haproxy test changed proof score score-days score-clusters compiled lint docs wheel deb deb-test check night bench explore simulate crashes failovers soak clean
+.PHONY: help run stack demo-fleet has-haproxy test changed proof score score-days score-clusters score-programs compiled lint docs wheel deb deb-test check night bench explore simulate crashes failovers soak clean
 
 help:  ## list the targets
 	@sed -n '/^[a-z-]*:.*## /{s/:.*## */            /;s/^\(.\{12\}\) */  make \1/;p;}' $(firstword $(MAKEFILE_LIST))
@@ -46,6 +46,9 @@ score-days: compiled  ## the same with releases, reloads and long faults, in a s
 
 score-clusters: $(VENV)/installed-test  ## harm and gain in a sample of unfamiliar QECS clusters; ARGS: such as --first-seed 100
 	@$(BIN)/python benchmarks/bench_unfamiliar.py --sample $(ARGS)
+
+score-programs: $(VENV)/installed-test  ## harm and gain in a sample of programs with queues and caches; ARGS: such as --first-seed 100
+	@OPENBLAS_NUM_THREADS=1 $(BIN)/python benchmarks/bench_programs.py --sample $(ARGS)
 
 lint: $(VENV)/installed-test  ## style, types, layers
 	@$(BIN)/ruff check

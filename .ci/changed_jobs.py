@@ -4,11 +4,12 @@ import re
 from collections.abc import Iterator, Sequence
 from pathlib import PurePosixPath
 
-from gate_jobs import ROOT, SCOREBOARDS, TARGETS, UNFAMILIAR_CLUSTERS, Job
+from gate_jobs import PROGRAMS, ROOT, SCOREBOARDS, TARGETS, UNFAMILIAR_CLUSTERS, Job
 
 # These jobs judge the whole product, so neither their names nor their imports show what they depend on.
 PATHS_BY_JOB = {
     "make deb deb-test": ("deploy/debian/",),
+    PROGRAMS: ("state/healing/", "testbed/programs/"),
     UNFAMILIAR_CLUSTERS: ("state/healing/", "state/qecs/", "state/nodes/effect/", "testbed/cluster/unfamiliar"),
     "tests/situations/test_audit.py": ("state/nodes/",),
     "tests/situations/test_repair_audit.py": (

@@ -10,8 +10,9 @@ SECONDS_FILE = ROOT / ".ci" / "seconds.json"
 QUICK_TESTS = "make test"
 SCOREBOARDS = ("make score", "make score-days")
 UNFAMILIAR_CLUSTERS = "make score-clusters"
+PROGRAMS = "make score-programs"
 BUILDS = ("make lint", "make wheel", "make deb deb-test")
-TARGETS = (*BUILDS, QUICK_TESTS, *SCOREBOARDS, UNFAMILIAR_CLUSTERS)
+TARGETS = (*BUILDS, QUICK_TESTS, *SCOREBOARDS, UNFAMILIAR_CLUSTERS, PROGRAMS)
 
 PART_MAX_S = 150.0  # a file that needs more processor time runs in parts
 PUNCTUAL_PART_MAX_S = 280.0  # so does a file of punctual tests that takes longer
@@ -40,6 +41,7 @@ GATE = (
     Job(QUICK_TESTS),
     *map(Job, SCOREBOARDS),
     Job(UNFAMILIAR_CLUSTERS),
+    Job(PROGRAMS),
     Job("tests/end_to_end/test_live_logs.py", is_punctual=True),  # drains a server at a real HAProxy
     *Job("tests/state/").in_parts(6),
     Job("tests/project/test_released_behaviour.py"),

@@ -182,13 +182,14 @@ class Assessed(Stimulus):
     """One assessed tick of the plant; `parameters` are the plant's current ones.
 
     `lag_s` is as in `NodesAssessed`. `nodes_governed` is True if `NodesAssessed` was sent for the same tick; otherwise
-    the nodes are governed now.
+    the nodes are governed now. `published` has the plant's figures as it has sent them, also those without a limit.
     """
 
     assessment: Assessment
     parameters: Parameters | None
     lag_s: float = 0.0
     nodes_governed: bool = False
+    published: Mapping[str, float] = field(default_factory=dict)
 
 
 @dataclass(frozen=True, slots=True)

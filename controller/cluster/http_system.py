@@ -55,5 +55,5 @@ def http_plant(config: Config, *, deadline_s: float, is_thorough: bool = False) 
         headers=plant_headers(config.plant),
         monotonic_s=SystemClock().monotonic_s,
         is_thorough=is_thorough,
-        own_kpis=config.own_kpis,
+        own_kpis=(*config.own_kpis, *filter(None, [config.plant.load])),
     )

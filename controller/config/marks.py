@@ -50,6 +50,7 @@ ONLY_FOR = {
         "isolation.doubt_ticks",
         "healing",
         "parameters",
+        "plant.load",
         "ledger",
     ),
     System.SERVERS: (

@@ -16,6 +16,7 @@ from metrics.store.rollups import Retention
 from state.governor import GovernorSettings
 from state.healing import HealingPolicy
 from state.healing.declarations import Limits, Target, Tunable
+from state.healing.silence import STEP_BACK_S
 from state.nodes.changes.watch import HealthyShares
 from state.nodes.isolation import IsolationPolicy, Mode
 from state.nodes.repair_policy.policy import ProbePolicy, RepairPolicy
@@ -120,6 +121,7 @@ def healing_policy(config: Config) -> HealingPolicy:
         return _cluster_policy(config)
     settings = config.healing.model_dump(include={field.name for field in fields(HealingPolicy)})
     parameters = tuple(_parameter(config, name) for name in config.parameters)
+    settings |= _program_settings(config)
     return HealingPolicy(**settings, limits=Limits(_own_targets(config)), parameters=parameters)
 
 
@@ -131,6 +133,7 @@ def _cluster_policy(config: Config) -> ClusterPolicy:
     settings = healing.model_dump(exclude={"auto_apply", "preventive", "alpha_step", "alpha_every_s", "search_alpha"})
     if "alpha_every_s" in healing.model_fields_set:
         settings["urgent_alpha_every_s"] = healing.alpha_every_s
+    settings |= _program_settings(config)
     defaults = {parameter.name: parameter for parameter in QECS_PARAMETERS}
     names = defaults if defaults.keys() >= config.parameters.keys() else config.parameters
     return ClusterPolicy(
@@ -144,9 +147,15 @@ def _cluster_policy(config: Config) -> ClusterPolicy:
     )
 
 
+def _program_settings(config: Config) -> dict[str, object]:
+    """What follows from the declarations. A program may be away for as long as a change takes to show."""
+    responses_s = (table.responds_in_s + STEP_BACK_S for table in config.parameters.values() if table.responds_in_s)
+    return {"load": config.plant.load or "", "verify_s": max([config.healing.verify_s, *responses_s])}
+
+
 def _own_targets(config: Config) -> tuple[Target, ...]:
     own = (kpi for kpi in config.catalogue().values() if kpi.is_own)
-    return tuple(Target.declared(kpi.name, kpi.limit) for kpi in own if kpi.limit is not None)
+    return tuple(Target.declared(kpi.name, kpi.limit, config.kpi[kpi.name].window_s or 0.0) for kpi in own if kpi.limit)
 
 
 def _parameter(config: Config, name: str, default: Tunable | None = None) -> Tunable:
@@ -154,4 +163,12 @@ def _parameter(config: Config, name: str, default: Tunable | None = None) -> Tun
     table = config.parameters.get(name, ParameterSettings())
     low, high = table.range_of(name)
     parameter = default or Tunable.declared(name, low, high, is_whole=table.whole)
-    return replace(parameter, low=low, high=high, mode=Mode(table.mode or config.mode_of("")))
+    return replace(
+        parameter,
+        low=low,
+        high=high,
+        mode=Mode(table.mode or config.mode_of("")),
+        affects={kpi: 1 if effect == "raises" else -1 for kpi, effect in table.affects.items()},
+        responds_in_s=table.responds_in_s,
+        prefer={"lower": -1, "higher": 1, None: 0}[table.prefer],
+    )

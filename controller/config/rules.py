@@ -232,7 +232,7 @@ def _kpis(config: Config) -> Problems:
     for name, table in config.kpi.items():
         path = f"kpi.{name}"
         default = catalogue[name].alert_limit if name in catalogue else None
-        if default is not None and (table.side or table.unit):
+        if default is not None and (table.side or table.unit or table.window_s):
             yield path, "IACE knows the side and the unit of this KPI: set only healthy and critical"
         elif default is not None:
             yield from _order_of_limits(path, default.moved(table.healthy, table.critical))
@@ -272,6 +272,8 @@ def _parameters(config: Config) -> Problems:
             yield f"parameters.{name}", 'servers behind a load balancer have no parameters; they need kind = "http"'
         elif problem := _parameter_problem(name, table, {} if config.is_program else PARAMETER_BOUNDS):
             yield f"parameters.{name}", problem
+        for kpi in table.affects.keys() - config.catalogue().keys():
+            yield f"parameters.{name}.affects", f"{kpi} is no declared KPI{suggestion(kpi, config.catalogue())}"
 
 
 def _parameter_problem(name: str, table: ParameterSettings, bounds: Mapping[str, tuple[float, float]]) -> str:

@@ -283,6 +283,9 @@ class PlantSettings(Section):
     unavailable_s: float = _number(10.0, "s", gt=0)
     """How long a plant may go without a new tick before `iace run` ends with exit code 69 and `iace govern` reconnects;
     at least three of its own intervals, and three times as long as an observation may take."""
+    load: str | None = Field(default=None, min_length=1)
+    """The name of a number that the system publishes with its KPIs, and that measures its load, such as the requests a
+    second. The search then does not take the effect of the load for that of its steps."""
     probe_sender: str | None = Field(default=None, min_length=1)
     """Account that pays for ledger probes. Not set: an account with enough tokens is chosen."""
     probe_fields: dict[str, JsonValue] = Field(default_factory=dict)
@@ -346,6 +349,9 @@ class KpiSettings(Section):
     """The KPI is unhealthy outside this limit."""
     critical: float | None = None
     """The KPI is critical outside this limit."""
+    window_s: float | None = _number(None, "s", gt=0, le=3600)
+    """The time over which each reading is a mean, such as 60 for `rate(…[1m])`. The search measures a setting for so
+    long. Only for a KPI of your own."""
 
 
 class ParameterSettings(Section):
@@ -363,6 +369,14 @@ class ParameterSettings(Section):
     """Whether its values are whole numbers."""
     mode: Literal["observe", "approve", "act"] | None = None
     """Whether IACE never changes it, only after an approval, or by itself. Not set: `plant.mode`."""
+    affects: dict[str, Literal["raises", "lowers"]] = Field(default_factory=dict)
+    """What a higher value does to the KPIs that it moves, such as `{ wait_ms = "lowers" }`. The search then tries no
+    other direction, unless its measurements speak for that."""
+    responds_in_s: float | None = _number(None, "s", ge=0, le=3600)
+    """How long a change takes to show in the KPIs, including a restart. Not set: the search finds out, up to 180 s."""
+    prefer: Literal["lower", "higher"] | None = None
+    """The cheaper direction. IACE then moves the value that way while all limits hold with a margin, and back before
+    they break. Not set: it stays at your value while the limits hold."""
 
     def range_of(self, name: str) -> tuple[float, float]:
         """The range of the parameter with this name; an end that is not known is NaN."""

@@ -296,7 +296,9 @@ class Loop:
                 self._act_on(decision)
         finally:  # telemetry continues if the journal fails
             assessment = self._assess_and_publish(_mark_if_doubted(observation, self.governor), phase, nodes)
-        self.submit(Assessed(assessment, observation.parameters, lag_s, nodes_governed=True))
+        self.submit(
+            Assessed(assessment, observation.parameters, lag_s, nodes_governed=True, published=observation.kpis)
+        )
         return ProcessedTick(observation, assessment)
 
     def _with_governor_time(self, observation: Observation) -> Observation:

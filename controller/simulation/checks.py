@@ -21,9 +21,8 @@ from metrics.observation import Observation
 from metrics.parameters import PARAMETER_BOUNDS, Parameters
 from metrics.sensor_limits import DISAGREEMENT_MAX
 from state.governor import Governor
-from state.healing.strategies.search.trim import REASONS as TRIM_REASONS
 from state.journal.journal import restored
-from state.journal.records import MODELLED, POLICY, RETURN, SEARCH, UNDO, DurableState
+from state.journal.records import MODELLED, POLICY, RELAX, RETURN, SEARCH, UNDO, DurableState
 from state.journal.replay import apply
 from state.machine.event import Event, EventKind, Phase
 from state.machine.state_machine import PhaseMachine
@@ -230,7 +229,7 @@ def _overruled(events: Sequence[Event]) -> dict[str, list[str]]:
 
 
 STEPS_MAX = 10  # changes of the parameters in one trial
-SEARCH_STEPS_MAX = 18  # in one that takes small steps
+SEARCH_STEPS_MAX = 100  # its looks end sooner, and checks follow
 ROUNDING = 1e-5
 STEP_ROUNDING = 1e-3  # of a coupling, as a share
 COUPLINGS = ("lambda1", "lambda2")
@@ -257,6 +256,7 @@ class ParameterChecks:
         self._to: Values = {}
         self._steps = 0
         self._is_search = False
+        self._known: list[Values] = []  # all values that trials have begun with, or have set
         self._intended: dict[str, Values] = {}
         self._tokens: tuple[float, float] = (policy.burst, 0.0)  # trials left, and the time of that count
 
@@ -304,8 +304,9 @@ class ParameterChecks:
         data: Any = event.data
         self._notice_restart()
         self._from = self._to = data["from"]
+        self._known.append(self._from)
         self._steps = 0
-        self._is_search = data.get("direction") == SEARCH
+        self._is_search = data.get("direction") in (SEARCH, RELAX)
         if self._good is not None and self._from != self._good:
             raise ViolatedError("last_good_is_known", f"{data['key']}: from {self._from}, good is {self._good}")
         if self._from == self._core.parameters.as_dict():  # or the plant has restarted since it was observed
@@ -320,17 +321,17 @@ class ParameterChecks:
         self._tokens = (tokens, event.at_s)
 
     def _step(self, data: Mapping[str, Any], *, by_model: bool) -> None:
-        """Only a model may move a coupling by more than a small step, and α never moves by more than its own."""
+        """Only a model may move a coupling far from all earlier values, and α never moves by more than its step."""
         earlier = self._to
         self._to = self._intended[str(data["key"])] = data["to"]
-        is_trim = data.get("reason") in TRIM_REASONS  # it moves between values that the trial has had
-        self._steps += not is_trim
+        self._steps += 1
         if self._steps > (SEARCH_STEPS_MAX if self._is_search else STEPS_MAX):
             raise ViolatedError("rate_is_kept", f"{data['key']}: step {self._steps} of one trial")
-        for name in () if by_model or is_trim else COUPLINGS:
-            factor = self._to[name] / earlier[name]
-            if max(factor, 1.0 / factor) > self._policy.step * (1.0 + STEP_ROUNDING):
+        for name in () if by_model else COUPLINGS:
+            factor = min(max(self._to[name] / known[name], known[name] / self._to[name]) for known in self._known)
+            if factor > self._policy.step * (1.0 + STEP_ROUNDING):
                 raise ViolatedError("steps_are_small", f"{data['key']}: {name} times {factor:g}")
+        self._known.append(self._to)
         if abs(self._to["alpha"] - earlier["alpha"]) > self._policy.slow_step + ROUNDING:
             raise ViolatedError("steps_are_small", f"{data['key']}: alpha {earlier['alpha']} to {self._to['alpha']}")
 

@@ -167,6 +167,7 @@ KpiSettings:
   "unit": {"type": "string", "minLength": 1}
   "healthy": {"type": "number"}
   "critical": {"type": "number"}
+  "window_s": {"type": "number", "maximum": 3600, "exclusiveMinimum": 0}
 LedgerSettings:
   "credit_limits": {"type": "object", "items": {}}
   "mint_limits": {"type": "object", "items": {}}
@@ -199,6 +200,9 @@ ParameterSettings:
   "max": {"type": "number"}
   "whole": {"type": "boolean"}
   "mode": {"type": "string", "enum": ["observe", "approve", "act"]}
+  "affects": {"type": "object", "items": {"type": "string", "enum": ["raises", "lowers"]}}
+  "responds_in_s": {"type": "number", "minimum": 0, "maximum": 3600}
+  "prefer": {"type": "string", "enum": ["lower", "higher"]}
 PlantSettings:
   "kind": {"type": "string", "enum": ["embedded", "http", "replay", "fleet"]}
   "mode": {"type": "string", "enum": ["observe", "approve", "act"]}
@@ -213,6 +217,7 @@ PlantSettings:
   "deadline_s": {"type": "number", "maximum": 3600, "exclusiveMinimum": 0}
   "connect_s": {"type": "number", "maximum": 3600, "exclusiveMinimum": 0}
   "unavailable_s": {"type": "number", "exclusiveMinimum": 0}
+  "load": {"type": "string", "minLength": 1}
   "probe_sender": {"type": "string", "minLength": 1}
   "probe_fields": {"type": "object", "items": {}}
   "accept_unchecked": {"type": "array", "items": {"type": "string"}}

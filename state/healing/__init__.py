@@ -42,6 +42,7 @@ class HealingPolicy:
     slow_step: float = 0.5  # these three are for parameters with `Role.SLOW`
     slow_every_s: float = 300.0
     searches_slow: bool = False
+    load: str = ""
     limits: Limits = field(default_factory=Limits)
     parameters: tuple[Tunable, ...] = ()
 

@@ -3,9 +3,7 @@
 If the system stays clearly worse than that, the owner's values are restored. Nothing is tried until the system has
 had the time to respond. If it is better then, IACE's values were the cause, and they are avoided.
 
-The search's experiments also run up a *debt*: the violation that they have added, summed over the ticks. A small share
-of the violation that the system suffers anyway pays it off. So experiments stay cheap beside the problem, however long
-that lasts. What must outlive a restart is in `HealingRecord`.
+The search is exempt, since it has its own proof and budget. What must outlive a restart is in `HealingRecord`.
 """
 
 import math
@@ -23,7 +21,6 @@ from state.action import Refusal
 from state.governor_inputs import Draft
 from state.healing import HealingPolicy
 from state.healing.delay import Delay, response_ticks_max
-from state.healing.strategies.search.small_steps import further_parameters
 from state.journal.records import DurableState, HealingRecord
 from state.machine.event import EventKind
 
@@ -37,12 +34,7 @@ REVIEW_WINDOWS = 2  # for which the owner's values are watched, after the delay
 GROWTH_WINDOWS = 3.0  # for which a fault may go on growing as it did just before the first trial
 LOST_GAIN_SHARE = 0.75  # of the violation before healing; back above it, values that once helped have stopped helping
 MODEL_ERROR_MAX = 2.0  # the factor by which the model may underrate the violation with the owner's values
-HARM_DEBT_TICKS = 100.0  # of the remaining violation; the debt after harm that the search has not seen itself
 HARMFUL_S = 86_400.0  # for which harmful values are avoided, unless the problem ends
-CREDIT_TICKS = 60.0  # of the problem's mean violation, which experiments may add before any is paid off
-CREDIT_TICKS_A_PARAMETER = 30.0  # more for each further one, since it needs its own looks
-REPAID_SHARE = 0.02
-LOOK_RISK = 0.5  # the debt that even a small step may add, which the credit must cover
 WAS_CAUSE = "IACE's values were probably the cause, so it avoids them while the problem lasts"
 WAS_NOT_CAUSE = "nothing shows that IACE's values were the cause"
 
@@ -66,7 +58,6 @@ class BeforeHealing:
     def __init__(self, policy: HealingPolicy, delay: Delay) -> None:
         self._policy = policy
         self._delay = delay
-        self._credit_ticks = CREDIT_TICKS + CREDIT_TICKS_A_PARAMETER * further_parameters(policy)
         self._violations: deque[float] = deque(maxlen=HISTORY_TICKS)
         self._tuned: deque[Parameters | None] = deque(maxlen=HISTORY_TICKS)  # None while all values are the owner's
         self._tuning = Tuning(Parameters.of({}), Parameters.of({}))
@@ -74,10 +65,8 @@ class BeforeHealing:
         self._ticks_since_trial = math.inf  # with known KPIs, since a trial last changed them
         self._changed_s: float | None = None
         self._healthy_ticks = 0
-        self._is_problem_over = False  # since the latest trial began; its debt and its harmful values no longer count
+        self._is_problem_over = False  # since the latest trial began; its harmful values no longer count
         self._lowest = math.inf  # the least violation that the latest trial has held for a window
-        self.debt_at_start = 0.0  # of the latest search
-        self._repaid = 0.0  # since the debt was last journaled
 
     def count(self, state: DurableState, tuning: Tuning | None, kpis: Mapping[str, float]) -> None:
         """Add one tick, with no tuning if the parameters are unknown, and with no KPIs if one of them is."""
@@ -94,27 +83,13 @@ class BeforeHealing:
         self._ticks_since_trial += 1
         self._healthy_ticks = 0 if violation else self._healthy_ticks + 1
         self._is_problem_over |= self._healthy_ticks >= HISTORY_TICKS
-        if state.trial is None:
-            self._repaid += REPAID_SHARE * violation
-        elif state.healing is not None and self._is_at_rest(state.healing):
+        if state.trial is not None and state.healing is not None and self._is_at_rest(state.healing):
             self._lowest = min(self._lowest, fmean(self._latest(self._policy.measure_ticks)))
-
-    @property
-    def level(self) -> float:
-        """The problem's mean violation with the present parameters, or over a longer time if that is less.
-
-        Under a rhythm of the load, the longer time includes the healthy parts.
-        """
-        return min(fmean(self._undisturbed()), fmean(_from_first(self._violations)))
 
     def own_fall(self) -> float:
         """The most by which the violation has lately fallen by itself, with the present parameters."""
         means = self._window_means(self._undisturbed())
         return float(np.max(np.maximum.accumulate(means) - means))
-
-    def credit(self, state: DurableState) -> float:
-        """What further experiments may add to the violation, summed over their ticks; they wait while it is below 0."""
-        return self._credit_ticks * self.level - self._debt(state) - LOOK_RISK
 
     def harmful_values(self, state: DurableState, now_s: float) -> Parameters | None:
         """The values that have made the present problem worse."""
@@ -141,9 +116,7 @@ class BeforeHealing:
     def at_start(self, state: DurableState, now_s: float) -> dict[str, object]:
         """The fields of the record that change with the start of a trial."""
         record = state.healing
-        self.debt_at_start = self._debt(state)
-        self._repaid = 0.0
-        fields: dict[str, object] = {"debt": self.debt_at_start}
+        fields: dict[str, object] = {}
         if record is not None and record.harmful is not None and self.harmful_values(state, now_s) is None:
             fields["harmful"] = None
         self._is_problem_over = False
@@ -153,20 +126,6 @@ class BeforeHealing:
             fields["violation"] = fmean(self._undisturbed())
             fields["tolerated"] = self._clearly_above(self._highest_to_expect())
         return fields
-
-    def after_gain(self, state: DurableState, violation: float) -> dict[str, object]:
-        """The fields of the record that change once a search has proven that it lowers the violation to this one."""
-        record = state.healing
-        if record is None:
-            return {}
-        return {"debt": 0.0, "tolerated": self._tolerated_after(record, min(violation, self._lowest))}
-
-    def after_replacement(self, state: DurableState) -> dict[str, object]:
-        """The fields that change if somebody ends a search: its remaining values are unproven, so they must help."""
-        record = state.healing
-        if record is None:
-            return {}
-        return {"tolerated": min(record.tolerated, LOST_GAIN_SHARE * record.violation), "debt": self.debt_at_start}
 
     def is_worse(self, state: DurableState) -> bool:
         """Whether the system has values of IACE, and its latest ticks are worse than these may leave it."""
@@ -208,7 +167,6 @@ class BeforeHealing:
             reason=WAS_CAUSE if was_cause else WAS_NOT_CAUSE,
             violation=violation,
             with_healing=record.suspected_violation,
-            debt=max(record.debt, HARM_DEBT_TICKS * violation) if was_cause else record.debt,
         )
 
     def _tolerated(self, record: HealingRecord) -> float:
@@ -234,11 +192,6 @@ class BeforeHealing:
         """Whether the latest window no longer shows the latest trial."""
         ticks = min(self._delay.ticks(record) + self._policy.measure_ticks, response_ticks_max(self._policy))
         return self._ticks_since_trial >= ticks
-
-    def _debt(self, state: DurableState) -> float:
-        """The present debt. It falls below 0 far enough that even a slight problem gets a look in the end."""
-        journaled = 0.0 if state.healing is None or self._is_problem_over else state.healing.debt
-        return max(journaled - self._repaid, -2.0 * LOOK_RISK)
 
     def _latest(self, ticks: int) -> list[float]:
         return list(islice(reversed(self._violations), ticks))[::-1]

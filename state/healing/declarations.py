@@ -2,7 +2,7 @@
 
 import math
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from enum import Enum, auto
 from functools import cached_property
 from typing import Self
@@ -14,13 +14,14 @@ from metrics.kpi import Limit, Side
 from metrics.observation import Floats
 from state.nodes.isolation import Mode
 
-LOSS_MAX = 100.0
 # An owner's KPI that misses its limit by this share of it adds so much to the violation.
 MISS_SHARE, MISS_VIOLATION = 0.25, 0.05
 MARGIN_SHARE = 0.2  # of such a miss
-# A limit of 0 says nothing about the scale of its KPI. A share then misses it by 1 %, and a count may be in thousands.
-ZERO_LIMIT_UNIT = 0.01
-ZERO_LIMIT_LOSS_MAX = 2000.0
+ZERO_LIMIT_UNIT = 0.01  # a limit of 0 says nothing about the scale of its KPI
+PERCENTAGES = (90.0, 100.0)  # a lower limit in this range is probably that of a percentage
+RATIO_FLOOR = 0.2  # added to a KPI's ratio to its limit, so that values near 0 have a finite logarithm
+RATIO_MAX = 1e5
+LEVEL_MIN = math.log(RATIO_FLOOR / (1.0 + RATIO_FLOOR))
 STEP_FACTOR = 1.5
 LOGARITHMIC_RATIO = 4.0  # between the ends of a range, from which a parameter moves by factors
 RANGE_STEPS_MIN, RANGE_STEPS_MAX = 8.0, 12.0
@@ -28,48 +29,70 @@ RANGE_STEPS_MIN, RANGE_STEPS_MAX = 8.0, 12.0
 
 @dataclass(frozen=True, slots=True)
 class Target:
-    """A KPI that healing holds within its limit. Its *loss* is its distance from its ideal.
+    """A KPI that healing holds within its limit.
 
     Attributes:
         sign: 1 if higher values are worse, and otherwise -1.
-        ideal: no value counts as better than this one.
-        loss_unit: losses above it are compared by their ratio.
-        margin: healing aims so far inside the limit, so that noise does not break it.
+        margin: steering by a model aims so far inside the limit, so that noise does not break it.
         weight: of its excess in the *violation*, the sum over all KPIs.
         smoothing_ticks: the length of the moving average that is published.
+        window_s: the time over which each reading is a mean, if its owner has declared that.
         label: its name for people, if that is another one.
     """
 
     name: str
     limit: float
     sign: float
-    ideal: float
-    loss_unit: float
     margin: float = 0.0
     weight: float = 1.0
-    loss_max: float = LOSS_MAX
     smoothing_ticks: int = 1
+    window_s: float = 0.0
     label: str = ""
 
     @classmethod
-    def declared(cls, name: str, limit: Limit) -> Self:
-        """An owner's KPI, of which only the limit is known."""
+    def declared(cls, name: str, limit: Limit, window_s: float = 0.0) -> Self:
+        """An owner's KPI."""
         sign = 1.0 if limit.side is Side.AT_MOST else -1.0
         unit = MISS_SHARE * abs(limit.healthy or limit.critical or 0.0) or ZERO_LIMIT_UNIT
         if limit.side is Side.AT_LEAST and 0.0 < limit.healthy < 1.0:  # probably a share, which cannot exceed 1
             unit = min(unit, 1.0 - limit.healthy)
-        weight = MISS_VIOLATION / unit
-        ideal = limit.healthy - sign * unit
-        loss_max = LOSS_MAX / weight if limit.healthy else max(LOSS_MAX / weight, ZERO_LIMIT_LOSS_MAX)
-        return cls(name, limit.healthy, sign, ideal, unit, MARGIN_SHARE * unit, weight, loss_max)
+        return cls(name, limit.healthy, sign, MARGIN_SHARE * unit, MISS_VIOLATION / unit, window_s=window_s)
 
     def excess(self, values: float | Floats, margin: float = 0.0) -> Floats:
         """What values add to the violation; 0 within the limit, and within a further `margin`."""
         return np.asarray(self.weight * np.maximum(self.sign * (values - self.limit) + margin, 0.0))
 
-    def loss(self, value: float) -> float:
-        """The loss of a value."""
-        return min(max(self.sign * (value - self.ideal), 0.0), self.loss_max)
+    def level(self, value: float) -> float:
+        """The logarithm of how many times a value misses the limit: above 0 outside it, whatever its side."""
+        if (ideal := self._ideal) is not None:
+            ratio = (value - ideal) / (self.limit - ideal)
+        elif self.limit > 0.0:
+            ratio = self.limit / value if value > 0.0 else RATIO_MAX
+        else:
+            excess = self.sign * (value - self.limit)
+            ratio = 1.0 + excess / (abs(self.limit) or ZERO_LIMIT_UNIT) if excess or self.limit else 0.0
+        return math.log((min(max(ratio, 0.0), RATIO_MAX) + RATIO_FLOOR) / (1.0 + RATIO_FLOOR))
+
+    def value(self, levels: Floats) -> Floats:
+        """The values that have these levels."""
+        ratios = np.clip((1.0 + RATIO_FLOOR) * np.exp(levels) - RATIO_FLOOR, 1.0 / RATIO_MAX, RATIO_MAX)
+        if (ideal := self._ideal) is not None:
+            return np.asarray(ideal + ratios * (self.limit - ideal))
+        if self.limit > 0.0:
+            return np.asarray(self.limit / ratios)
+        excess = (ratios - 1.0) * abs(self.limit) if self.limit else np.maximum(ratios - 1.0, 0.0) * ZERO_LIMIT_UNIT
+        return np.asarray(self.limit + self.sign * excess)
+
+    @property
+    def _ideal(self) -> float | None:
+        """The best value that the KPI can have, if its limit shows that."""
+        if self.limit <= 0.0:
+            return None
+        if self.sign > 0.0:
+            return 0.0
+        if self.limit < 1.0:
+            return 1.0
+        return PERCENTAGES[1] if PERCENTAGES[0] <= self.limit < PERCENTAGES[1] else None
 
 
 @dataclass(frozen=True)
@@ -145,8 +168,10 @@ class Tunable:
 
     Attributes:
         step: a usual step; of the value's logarithm if `is_logarithmic`.
-        guesses: the values towards which a search begins. After each pause of healing, the next one has its turn.
-        hunch: the expected loss for each step away from the guess, in sizes of the parameters' effect.
+        steps_max: the usual steps that the search may take at a time.
+        affects: for each KPI that its owner knows it to move, 1 if a higher value raises it, and otherwise -1.
+        responds_in_s: how long a change takes to show, if its owner knows that.
+        prefer: 1 if a higher value is cheaper, -1 if a lower one is, and otherwise 0.
         floor: the search goes no lower.
     """
 
@@ -158,8 +183,10 @@ class Tunable:
     is_whole: bool = False
     mode: Mode = Mode.ACT
     role: Role = Role.SEARCHED
-    guesses: tuple[float, ...] = ()
-    hunch: float = 0.0
+    steps_max: float = 2.0
+    affects: Mapping[str, int] = field(default_factory=dict, hash=False)
+    responds_in_s: float | None = None
+    prefer: int = 0
     floor: float = -math.inf
 
     @classmethod

@@ -12,21 +12,14 @@ from statistics import fmean
 from state.healing import HealingPolicy
 from state.journal.records import HealingRecord
 
-DELAY_MAX = 38  # the longest one that IACE looks for, in samples
-STAY_SAMPLES = 3  # that show the effect of a setting, after the delay
-SETTLING_SAMPLES = 2  # in `settle_ticks`, so that all times grow with that setting
+LATEST_FACTOR = 20.5  # times `settle_ticks`, by which even the latest response has shown
 MEAN_TICKS = 5
 CLEAR_SHARE = 0.6  # the smaller of two violations that clearly differ is at most this share of the larger
 
 
-def sample_ticks(policy: HealingPolicy) -> int:
-    """The ticks whose mean is one sample."""
-    return max(1, policy.settle_ticks // SETTLING_SAMPLES)
-
-
 def response_ticks_max(policy: HealingPolicy) -> int:
     """The ticks after which even the latest response that IACE looks for has shown."""
-    return (DELAY_MAX + STAY_SAMPLES) * sample_ticks(policy)
+    return round(LATEST_FACTOR * policy.settle_ticks)
 
 
 class Delay:

@@ -10,7 +10,7 @@ from state.healing import Change, Trials, other_writers, silence
 from state.healing.failed_rollback import RollbackRepeater
 from state.healing.runner import TrialRunner
 from state.healing.strategies.restore import WORSE
-from state.healing.strategy import Need, Situation
+from state.healing.strategy import Need
 from state.healing.system import HealedSystem
 from state.healing.trial import IN_FORCE, UNDECIDED, OpenTrial
 from state.healing.writes import Moment
@@ -141,7 +141,6 @@ class TrialGovernance(Trials):
         if refusal is not None:
             draft.refuse(refusal)
         elif tick.parameters is not None:
-            strategy.prepare_approved(Situation(draft.state, tick, tick.parameters, need))
             with self._open_trial(draft):
                 self._begin_trial(draft, tick, change, need)
 
@@ -197,10 +196,12 @@ class TrialGovernance(Trials):
         may_heal = self._policy.enabled and not self._dry_run
         if not may_heal or not kpis or self._present is None:
             return
+        # The search judges its own values. A queue may grow far beyond its earlier length although they help.
         if runner is None:
             before.review(draft)
-            before.undo_if_worse(draft)
-        elif runner.trial.stage in UNDECIDED and runner.strategy.takes_steps:
+            if state.last_direction not in self._system.search.directions:
+                before.undo_if_worse(draft)
+        elif runner.trial.stage in UNDECIDED and runner.strategy.takes_steps and not runner.trial.journaled.is_search:
             before.undo_if_worse(draft)
             if state.healing is not None and state.healing.suspected is not None:
                 runner.roll_back(draft, WORSE, RollbackFault.VALUES)
@@ -209,13 +210,12 @@ class TrialGovernance(Trials):
         """Count a tick in which no setting is better than the present one, and report it if a limit stays broken."""
         system = self._system
         broken = [name for name in tick.assessment.unhealthy(trusted=True) if name in need.breached]
-        self._idle_ticks = self._idle_ticks + 1 if broken else 0
-        if self._idle_ticks >= IDLE_FACTOR * self._policy.measure_ticks:
+        self._idle_ticks = self._idle_ticks + max(1, round(self._cadence.tick_s)) if broken else 0
+        if self._idle_ticks >= IDLE_FACTOR * self._policy.measure_ticks and not system.search.is_waiting:
             self._idle_ticks = 0
             reason = f"IACE holds its best setting, with {self._policy.limits.labels(broken)} outside limits"
-            is_budgeted = not (system.has_model or system.search.evidence.is_for_slow_kpi)
-            if is_budgeted and system.before.credit(draft.state) < 0.0:
-                reason += ", because further experiments could cost more than they are likely to gain"
+            if summary := system.search.summary():
+                reason += f": {summary}"
             if any(silence.Bounds.in_force(draft.state.healing, draft.now_s)):
                 reason += "; it avoids the values after which KPIs have vanished"
             self._report_exhaustion(draft, tick, reason)
@@ -238,10 +238,6 @@ class TrialGovernance(Trials):
             if need.subject:
                 measured_ticks = max(0, min(len(measurements.recent), ticks - measurements.fading_ticks))
                 draft.refuse(Refusal("heal", "baseline", need.subject, measured_ticks, ticks, draft.now_s))
-            return
-        if missing_ticks := strategy.missing_ticks():
-            ticks = policy.measure_ticks
-            draft.refuse(Refusal("heal", "baseline", need.subject, ticks - missing_ticks, ticks, draft.now_s))
             return
         draft.record(
             EventKind.TRIAL_STARTED,
@@ -271,8 +267,8 @@ class TrialGovernance(Trials):
         if draft.state.trial is not None:
             return
         pending = runner.writes.pending
-        if pending.has_given_up and pending.has_lagged:
-            # No trial may start from the values of a step that can still show.
+        if pending.has_given_up and pending.has_lagged and not pending.has_been_prompt:
+            # No trial may start from the values of a step that can still show. A prompt system has rounded it away.
             self._pause(
                 draft,
                 reason=f"the system has accepted parameters, but has not shown them within {pending.timeout_s:g} s; "
@@ -282,7 +278,8 @@ class TrialGovernance(Trials):
                 unseen=True,
             )
         elif draft.state.failed_trials >= self._policy.trials_max:
-            self._report_exhaustion(draft, tick, f"{draft.state.failed_trials} trials in a row did not help")
+            reason = f"{draft.state.failed_trials} trials in a row did not help"
+            self._report_exhaustion(draft, tick, ": ".join(filter(None, (reason, self._system.search.summary()))))
 
     def _report_exhaustion(self, draft: Draft, tick: Assessed, reason: str) -> None:
         """Report that healing cannot restore the limits. The search pauses; a model may still find better values."""

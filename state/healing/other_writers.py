@@ -1,13 +1,13 @@
 """Notices that something else sets the parameters back to their earlier values.
 
-That is usually a restart, so the values that had healed the system are remembered; see `strategies/reapply.py`. But
+That is usually a restart, after which the search sets the values that had healed the system again. But
 resets that follow IACE's writes closely, again and again, come from a rival writer, such as a deployment tool. Healing
 cannot win against that, and each attempt disturbs the system. So it stops, and says why.
 """
 
 from collections.abc import Mapping
 
-from state.governor_inputs import Draft, known
+from state.governor_inputs import Draft
 from state.healing import HealingPolicy
 from state.journal.records import DurableState, Trial
 from state.machine.event import EventKind
@@ -25,14 +25,13 @@ def note_reset(
     """Record it if values of IACE have become the earlier ones again: kept values, or those of a `replaced` trial."""
     state = draft.state
     values = {name: tuned.usual for name, tuned in state.tuned.items() if present.get(name) == tuned.usual}
-    proven = {name: state.tuned[name].healed for name in values}
     if replaced is not None:
         changed = (name for name, value in replaced.previous.items() if value != replaced.proposed[name])
         values |= {name: present[name] for name in changed if present.get(name) == replaced.previous[name]}
     if values and state.healing is not None:
         is_close = replaced is not None or draft.now_s - (state.healing.changed_s or 0.0) <= CLOSE_S
         resets = recent_resets(state, policy, draft.now_s) + 1 if is_close else 0
-        draft.record(EventKind.PARAMETERS_RESET, values=values, resets=resets, **known(proven=proven or None))
+        draft.record(EventKind.PARAMETERS_RESET, values=values, resets=resets)
 
 
 def recent_resets(state: DurableState, policy: HealingPolicy, now_s: float) -> int:

@@ -36,6 +36,7 @@ class PendingWrites:
         timeout_s: how long a write stays pending.
         has_lagged: whether the system has been late with a write of this trial.
         has_given_up: whether the time of a write has run out, and nothing has shown of it.
+        has_been_prompt: whether the system has shown a step at once, in this trial or as the last one before it.
         is_steady: whether the latest tick has shown the same values as the one before.
     """
 
@@ -43,6 +44,7 @@ class PendingWrites:
         self.timeout_s = max(LATE_MAX_S, verify_s)
         self.has_lagged = False
         self.has_given_up = False
+        self.has_been_prompt = was_late is False
         self.is_steady = False
         self._verify_s = verify_s
         self._was_late = was_late
@@ -90,6 +92,7 @@ class PendingWrites:
         """Note that a step has shown, which tells whether the system is late."""
         self._was_late = self.has_lagged
         if not self.has_lagged:
+            self.has_been_prompt = True
             self._writes.clear()  # it may have been rounded to nothing
 
     def note_wait(self, key: str) -> None:

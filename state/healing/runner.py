@@ -373,12 +373,12 @@ class TrialRunner:
             if trial.blind_ticks >= BLIND_FACTOR * self._policy.measure_ticks:
                 self.roll_back(draft, BLIND, RollbackFault.PLANT)
             return
+        trial.blind_ticks = 0 if has_kpis else trial.blind_ticks + 1
         if is_fresh and has_kpis and self._step_on(draft, tick):
             return
         if not self.strategy.measures_delay:
-            trial.blind_ticks = 0 if has_kpis else trial.blind_ticks + 1
             self._judge_by_windows(draft, settle_ticks)
-        elif self.strategy.is_finished and len(self._measurements.settled) >= self._policy.measure_ticks:
+        elif self.strategy.is_finished and len(self._measurements.settled) >= silence.READINGS_MIN:
             self._judge(draft)
 
     def _step_on(self, draft: Draft, tick: Assessed) -> bool:
@@ -515,11 +515,6 @@ class TrialRunner:
         if unverified:
             effect = Effect.IMPROVED if reason in (Effect.HEALED, Effect.IMPROVED) else None
             reason = f"{effect or reason}, but nothing shows that {self._policy.limits.labels(unverified)} is healthy"
-        gain = None if comparison is None else measured
-        findings = {
-            **self.strategy.findings(self.trial),
-            **self.strategy.final_findings(draft.state, gain, replaced=replaced),
-        }
         self.trial.record(
             draft,
             EventKind.TRIAL_KEPT,
@@ -532,7 +527,7 @@ class TrialRunner:
             **known(unverified=list(unverified) or None),
             **known(remaining=self.writes.remaining_values() if replaced else None),
             **self._judgement_fields(comparison),
-            **known(healing=findings or None),
+            **known(healing=self.strategy.findings(self.trial) or None),
         )
         if replaced:
             other_writers.note_reset(draft, self._policy, self.writes.shown, self.trial.journaled)

@@ -125,14 +125,6 @@ class Strategy:
         del outlook
         return None
 
-    def prepare_approved(self, situation: Situation) -> None:
-        """Prepare a trial that a person has approved."""
-        del situation
-
-    def missing_ticks(self) -> int:
-        """How much longer the system must be watched before a trial can begin."""
-        return 0
-
     def next_step(self, trial: OpenTrial, situation: Situation) -> Step | None:
         """The next step of its trial, or None to stay."""
         del trial, situation
@@ -171,11 +163,6 @@ class Strategy:
     def findings(self, trial: OpenTrial) -> Mapping[str, object]:
         """The fields of the healing record that it has found out so far."""
         del trial
-        return {}
-
-    def final_findings(self, state: DurableState, gain: Figures | None, *, replaced: bool) -> Mapping[str, object]:
-        """The further fields if its values stay: with the figures of a proven `gain`, or after they were `replaced`."""
-        del state, gain, replaced
         return {}
 
     def note_refusal(self, setting: Parameters) -> None:

@@ -20,13 +20,11 @@ from state.healing.delay import Delay
 from state.healing.measurement import Measurements
 from state.healing.other_writers import OTHER_WRITER, RESETS_MAX, recent_resets
 from state.healing.silence import KPIS_VANISHED, Bounds
-from state.healing.strategies.reapply import Reapply
-from state.healing.strategies.restore import Return, Undo, usual_values
-from state.healing.strategies.search.search import Search
+from state.healing.strategies.restore import Undo, usual_values
 from state.healing.strategies.search.strategy import SearchStrategy
 from state.healing.strategies.submitted import Submitted
 from state.healing.strategy import Need, Outlook, Plan, Situation, Strategy
-from state.journal.records import RETURN, SEARCH, UNDO, DurableState, Trial
+from state.journal.records import RELAX, RETURN, SEARCH, UNDO, DurableState, Trial
 from state.machine.event import Event
 from state.nodes.guards.guards import Guard
 from state.nodes.isolation import Mode
@@ -65,25 +63,18 @@ class HealedSystem:
     def __init__(self, policy: HealingPolicy) -> None:
         self.policy = policy
         self.measurements = Measurements(policy)
-        self.search = Search(policy)
         self.delay = Delay(policy, lambda: self.search.delay_ticks)
         self.before = BeforeHealing(policy, self.delay)
 
     @cached_property
-    def returns(self) -> Return:
-        """The strategy that goes back to the usual values."""
-        return Return(self.policy, self.measurements)
+    def search(self) -> SearchStrategy:
+        """The strategy that needs only the KPIs."""
+        return SearchStrategy(self.policy)
 
     @cached_property
     def strategies(self) -> Sequence[Strategy]:
         """All strategies, the most urgent first."""
-        return (
-            Undo(self.policy, self.restorable_values),
-            Reapply(self.policy),
-            SearchStrategy(self.policy, self.search, self.before),
-            self.returns,
-            Submitted(),
-        )
+        return Undo(self.policy, self.restorable_values), self.search, Submitted()
 
     def strategy_of(self, direction: str, proposal: str | None) -> Strategy:
         """The strategy that follows a trial."""
@@ -93,10 +84,9 @@ class HealedSystem:
         """Add one tick, in which `trial` has set the parameters; the KPIs of a `doubted` one are unknown."""
         kpis = None if doubted else {name: verdict.value for name, verdict in tick.assessment.trusted_kpis.items()}
         self.measurements.count(kpis, tick.assessment.plant_time_s, on_trial=trial is not None)
-        self.search.count(tick.parameters, self.measurements.kpis, on_trial=trial is not None and trial.is_search)
         if doubted:
             self.search.restart()
-            self.returns.interrupt()
+        self.search.count(tick, self.measurements.kpis)
 
     def note(self, event: Event, state: DurableState) -> None:
         """Pass an event of a trial on to all strategies."""
@@ -125,10 +115,10 @@ class HealedSystem:
             return fallback
         situation = Situation(state, tick, tick.parameters, need)
         plan = next(filter(None, (strategy.propose(situation) for strategy in self.strategies)), fallback)
-        if need is not None or (plan is not None and plan.need.breached) or self.measurements.unverified:
-            self.returns.interrupt()
-        if plan is None or plan.change is None or plan.change.direction == UNDO:
+        if plan is None or plan.change is None or plan.change.direction in (UNDO, SEARCH):
             return plan
+        if plan.change.direction == RELAX:
+            return None if self.measurements.unverified else plan
         change = self.allowed_part(situation, plan.change)
         return None if change is None and not plan.need.breached else Plan(change, plan.need)
 
@@ -195,17 +185,11 @@ class HealedSystem:
         return None
 
     def hold_back(self, state: DurableState, plan: Plan, now_s: float) -> Refusal | None:
-        """The refusal of a trial that would hide what the previous values do to the system."""
+        """The refusal of a trial that would hide whether undone values were the cause of harm."""
         direction = None if plan.change is None else plan.change.direction
-        if state.healing is None or direction == UNDO:
+        if state.healing is None or state.healing.suspected is None or direction == UNDO:
             return None
-        is_search = direction == SEARCH or (direction is None and not self.has_model)
-        if not is_search and state.healing.suspected is None:
-            return None
-        refusal = self.before.awaited_response(state, now_s, plan.need.subject)
-        if refusal is None and is_search and self.before.is_worse(state):
-            return Refusal("heal", "worse_than_before", plan.need.subject, 1.0, 0.0, now_s)
-        return refusal
+        return self.before.awaited_response(state, now_s, plan.need.subject)
 
     def tuning(self, state: DurableState, present: Parameters) -> Tuning:
         """The present parameters beside those that the system would have without healing."""

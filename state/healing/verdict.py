@@ -39,13 +39,13 @@ class Claim:
 
     Attributes:
         moves_slow: whether it may affect the slow KPI, which then counts too.
-        acts_later: why the values stay even without a measured gain; "" if they do not.
+        kept_for: why the values stay even without a measured gain; "" if they do not.
     """
 
     aim: Aim = Aim.HEAL
     support: Support = Support.NONE
     moves_slow: bool = False
-    acts_later: str = ""
+    kept_for: str = ""
 
     def with_other_support(self) -> Self:
         """The claim if other evidence than the KPIs speaks for the values."""
@@ -80,8 +80,6 @@ def judge(
     without = estimate or trial.journaled.baseline
     holds = measured["violation"] == 0.0
     if claim.aim is Aim.RETURN:
-        if claim.moves_slow and (risen := _risen_slow_kpi(policy, without, measured)):
-            return Verdict(is_kept=False, reason=f"{policy.limits.labels([risen])} rises without healing")
         return Verdict(holds, "the limits hold without healing" if holds else STILL_NEEDED)
     if claim.aim is Aim.PREVENT and holds:
         return Verdict(is_kept=True, reason=STILL_HOLD)
@@ -108,7 +106,7 @@ def _by_noise(
     rules = (  # the first that applies: whether the trial is kept, and why
         (is_better and had_problem, True, str(comparison.effect)),
         (is_better, True, "less cost, and the limits hold" if is_saving else STILL_HOLD),
-        (bool(claim.acts_later), True, claim.acts_later),
+        (bool(claim.kept_for), True, claim.kept_for),
         (comparison.effect is Effect.WORSE and not (holds and is_expected), False, "the trial made things worse"),
         (is_expected, True, "no better setting is known"),
         (measured["ticks"] > policy.measure_ticks, False, "no improvement beyond the noise"),
@@ -152,6 +150,8 @@ def _compared_figure(policy: HealingPolicy, claim: Claim, without: Figures, meas
 def _by_proof(policy: HealingPolicy, claim: Claim, figure: str, without: Figures, measured: Figures) -> Verdict:
     """The verdict on a trial that is kept only with a proof."""
     fall = without[figure] - measured[figure]
+    if claim.support is Support.REFUTED and claim.kept_for:
+        return Verdict(is_kept=True, reason=claim.kept_for)
     if claim.support is Support.REFUTED or fall < 0.0:
         return Verdict(is_kept=False, reason="no improvement beyond the KPIs' own movement")
     if fall == 0.0:
@@ -160,12 +160,3 @@ def _by_proof(policy: HealingPolicy, claim: Claim, figure: str, without: Figures
     effect = Effect.HEALED if measured["violation"] == 0.0 and measured[figure] <= limit else Effect.IMPROVED
     comparison = Comparison(effect, fall, noise(without, measured, figure, policy.level))
     return Verdict(is_kept=True, reason=str(effect), comparison=comparison)
-
-
-def _risen_slow_kpi(policy: HealingPolicy, without: Figures, measured: Figures) -> str:
-    """The name of the slow KPI if it has left its limit, or has risen by more than its noise; otherwise ""."""
-    slow = policy.limits.slow
-    if slow is None or slow.name not in without:
-        return ""
-    tolerated = without[slow.name] + noise(without, measured, slow.name, policy.level)
-    return slow.name if measured[slow.name] > min(tolerated, slow.limit) else ""

@@ -10,7 +10,7 @@ import math
 from collections.abc import Mapping, Sequence
 from dataclasses import asdict, dataclass, field, fields
 from enum import StrEnum
-from typing import Any, NewType, Self
+from typing import Any, NewType, Self, TypedDict
 
 from metrics.parameters import Parameters
 from state.action import ApplyParameters, ExemptionKind, Reply
@@ -42,11 +42,11 @@ GRAY_BOX = "gray_box"
 FORECAST = "forecast"  # couplings for the time when a drift would have broken a limit
 ALPHA = "alpha"
 IMPROVEMENT = "improvement"
-REAPPLY = "reapply"  # the values had healed the system, until something set the usual ones again
+RELAX = "relax"  # a search while the limits hold: towards the usual values, or towards preferred ones
 RETURN = "return"  # to the usual values
 UNDO = "undo"  # to the usual values too, because the cluster has done worse with those of healing
 # Tried while all KPIs are healthy, so a failed trial is no failure to heal.
-OPTIONAL_TRIALS = frozenset({ALPHA, FORECAST, IMPROVEMENT, RETURN, UNDO})
+OPTIONAL_TRIALS = frozenset({ALPHA, FORECAST, IMPROVEMENT, RELAX, RETURN, UNDO})
 MODELLED = frozenset({GRAY_BOX, IMPROVEMENT})  # proposed by the model; their results change its trust
 
 
@@ -482,7 +482,7 @@ class Trial:
     @property
     def is_search(self) -> bool:
         """Whether the search chooses its further steps, and judges it."""
-        return self.direction == APPROVED_SEARCH or (self.direction == SEARCH and self.proposal is None)
+        return self.direction == APPROVED_SEARCH or (self.direction in (SEARCH, RELAX) and self.proposal is None)
 
     def own_settings(self) -> tuple[Mapping[str, float], ...]:
         """The settings that the plant may have because of this trial."""
@@ -651,7 +651,8 @@ ADDED = (  # to records since version 4
     "acts_until_s",
     "requested",
     "sent_clock_s",
-    "proven",
+    "remedies",
+    "receipt",
     "vanished",
     "lowest",
     "highest",
@@ -666,6 +667,18 @@ class TunedParameter:
 
     usual: float  # its value before that
     healed: float  # the value that healing has left it at
+
+
+# For each KPI and parameter, the usual value and the one that has healed.
+RemediesByKpi = dict[str, dict[str, list[float]]]
+
+
+class Receipt(TypedDict):
+    """What a search has done. Both ranges are shares of the violation that the usual values would have had."""
+
+    steps: int
+    cost: list[float]
+    gain: list[float]
 
 
 @dataclass(frozen=True, slots=True)
@@ -688,14 +701,15 @@ class HealingRecord:
         tolerated: a violation that stays above this one undoes healing.
         changed_s: plant time at which a trial last changed a parameter; None if none has.
         delay_ticks: how late the cluster has responded to the latest search; None if that is unknown.
-        debt: the violation that searches have added, summed over the ticks, and not yet paid off.
+        debt: what the looks of the search have cost beyond its budget.
         suspected, suspected_violation: values that were undone, until it is known whether they were the cause.
         harmful, reviewed_s: values that were the cause, and the plant time at which that was found.
         shows_late: whether the cluster was late to show the latest step that was read back; None before the first.
         unseen_until_s: no trial starts before this plant time, because an accepted step has not shown and still may.
         acts_until_s: the plant time until which a late cluster may show the values of a trial that was rolled back.
         resets, reset_s: how often in a row something else has set IACE's values back, and the plant time of the last.
-        proven: the values that had healed the system when that happened, until they are tried again.
+        remedies: the values that have healed each KPI.
+        receipt: what the latest search has cost and gained.
         vanished: KPIs that have vanished after a step, until it is known whether that was the cause.
         lowest, highest: the values beyond which KPIs have vanished.
         bounded_s, bounded_until_s: the plant times from which and until which those are avoided.
@@ -715,7 +729,8 @@ class HealingRecord:
     resets: int | None = None
     reset_s: float | None = None
     acts_until_s: float | None = None
-    proven: dict[str, TunedParameter] | None = None
+    remedies: RemediesByKpi | None = None
+    receipt: Receipt | None = None
     vanished: VanishedKpis | None = None
     lowest: Mapping[str, float] | None = None
     highest: Mapping[str, float] | None = None
@@ -723,7 +738,7 @@ class HealingRecord:
     bounded_until_s: float | None = None
 
 
-STATE_VERSION = 13  # of the fields and the effect of events; snapshots of other versions cannot be compared
+STATE_VERSION = 14  # of the fields and the effect of events; snapshots of other versions cannot be compared
 
 
 @dataclass(slots=True)

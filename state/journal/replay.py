@@ -300,8 +300,6 @@ def _trial_kept(state: DurableState, event: Event) -> None:
         state.failed_trials += not any(data.get(name) for name in ("improved", "interrupted", "well"))
     if trial.direction in records.MODELLED and not replaced:
         state.trust = _trust_after(state.trust, kept=True)
-    if state.healing is not None and not replaced:
-        state.healing.proven = None
     _note_tuned(state, trial, data.get("remaining", {}) if replaced else trial.proposed)
     _carried_out(state, trial, event, _status_after_keeping(event), _judged(trial, event))
 
@@ -339,12 +337,6 @@ def _trial_rolled_back(state: DurableState, event: Event) -> None:
     )
     if trial.fault == records.RollbackFault.VALUES and trial.direction in records.MODELLED:
         state.trust = _trust_after(state.trust, kept=False)
-    if (
-        state.healing is not None
-        and trial.direction == records.REAPPLY
-        and trial.fault != records.RollbackFault.NEITHER
-    ):
-        state.healing.proven = None
     _carried_out(state, trial, event, ProposalStatus.ROLLED_BACK)
 
 
@@ -447,7 +439,6 @@ def _healing_reviewed(state: DurableState, event: Event) -> None:
         record.harmful = record.suspected
         record.reviewed_s = event.at_s
     record.suspected = None
-    record.debt = event.data["debt"]
 
 
 @_on(E.PARAMETERS_RESET)
@@ -455,10 +446,6 @@ def _parameters_reset(state: DurableState, event: Event) -> None:
     record = _healing_record(state)
     record.resets = event.data["resets"]
     record.reset_s = event.at_s
-    if proven := event.data.get("proven"):
-        usual = event.data["values"]
-        tuned = {name: records.TunedParameter(usual[name], value) for name, value in proven.items()}
-        record.proven = (record.proven or {}) | tuned
     for name in event.data["values"]:
         state.tuned.pop(name, None)
 

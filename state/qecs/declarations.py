@@ -38,9 +38,9 @@ class ClusterLimits(Limits):
     def targets(self) -> Mapping[str, Target]:
         """The KPIs of the violation, by name."""
         published = (
-            Target("coherence", self.coherence, -1.0, ideal=1.0, loss_unit=0.1, margin=0.012, loss_max=1.0),
-            Target("gas", self.gas, -1.0, ideal=1.0, loss_unit=0.05, margin=0.009, loss_max=1.0),
-            Target(COST_KPI, self.action_cost, 1.0, ideal=0.0, loss_unit=0.05, margin=0.1 * self.action_cost),
+            Target("coherence", self.coherence, -1.0, margin=0.012),
+            Target("gas", self.gas, -1.0, margin=0.009),
+            Target(COST_KPI, self.action_cost, 1.0, margin=0.1 * self.action_cost),
         )
         targets = (replace(kpi, smoothing_ticks=SMOOTHING_TICKS, label=KPI_LABELS[kpi.name]) for kpi in published)
         return {target.name: target for target in (*targets, *self.own)}
@@ -48,15 +48,7 @@ class ClusterLimits(Limits):
     @cached_property
     def slow(self) -> Target:
         """ΔH, which only α affects."""
-        return Target(
-            SUPPLY_KPI,
-            self.delta_entropy,
-            1.0,
-            0.0,
-            DELTA_ENTROPY_MAX,
-            weight=ENTROPY_WEIGHT,
-            label=KPI_LABELS[SUPPLY_KPI],
-        )
+        return Target(SUPPLY_KPI, self.delta_entropy, 1.0, weight=ENTROPY_WEIGHT, label=KPI_LABELS[SUPPLY_KPI])
 
     @property
     def cost(self) -> Target:
@@ -64,23 +56,12 @@ class ClusterLimits(Limits):
         return self.targets[COST_KPI]
 
 
-def _coupling(name: str, guesses: tuple[float, ...], hunch: float) -> Tunable:
-    step = math.log(STEP_FACTOR)
-    return Tunable(name, *PARAMETER_BOUNDS[name], step, is_logarithmic=True, guesses=guesses, hunch=hunch)
-
-
 QECS_PARAMETERS = (
-    _coupling("lambda1", guesses=(0.5, 0.12, 0.13, 0.7), hunch=0.1),
-    _coupling("lambda2", guesses=(1.0, 0.35, 0.12, 0.15), hunch=0.22),
-    Tunable(
-        "alpha",
-        *PARAMETER_BOUNDS["alpha"],
-        0.5,
-        role=Role.SLOW,
-        guesses=(1.0, ALPHA_MIN, 2.0),
-        hunch=0.2,
-        floor=ALPHA_MIN,
+    *(
+        Tunable(name, *PARAMETER_BOUNDS[name], math.log(STEP_FACTOR), is_logarithmic=True, steps_max=1.0)
+        for name in COUPLINGS
     ),
+    Tunable("alpha", *PARAMETER_BOUNDS["alpha"], 0.5, role=Role.SLOW, steps_max=1.0, floor=ALPHA_MIN),
     Tunable("action_cost_limit", *PARAMETER_BOUNDS["action_cost_limit"], 0.1, role=Role.STEERED),
 )
 

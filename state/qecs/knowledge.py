@@ -60,6 +60,11 @@ class ClusterKnowledge:
         is_only_own = bool(need.kpis) and TUNABLE_KPIS.keys().isdisjoint(need.kpis)
         return bool(self.expectations.has_model or has_steered) and not (has_done_harm or is_only_own)
 
+    @property
+    def returns_by_model(self) -> bool:
+        """Whether the model says when the usual values suffice; it does not know the owner's KPIs."""
+        return self.expectations.has_model and not self.policy.limits.own
+
     def is_idle(self, situation: Situation) -> bool:
         """Whether a trial that can wait may begin."""
         is_governing = situation.state.phase is Phase.GOVERNING

@@ -13,10 +13,9 @@ from metrics.parameters import Parameters
 from state.action import Refusal
 from state.governor_inputs import Assessed
 from state.healing.before_healing import Tuning
-from state.healing.strategies.reapply import Reapply
 from state.healing.strategies.restore import Undo
 from state.healing.strategies.submitted import Submitted
-from state.healing.strategy import Need, Strategy
+from state.healing.strategy import Need, Plan, Strategy
 from state.healing.system import Check, Disturbance, Ending, HealedSystem
 from state.journal.records import ALPHA, GRAY_BOX, DurableState, Trial
 from state.machine.event import Event, EventKind
@@ -48,11 +47,12 @@ class ClusterHealing(HealedSystem):
         self._nodes_in_service = 0
         self._is_doubted = False
         self._known_wells: frozenset[str] = frozenset()  # at the start of the trial; they could not be isolated
+        self._returns = ClusterReturn(self._cluster)
 
     @cached_property
-    def returns(self) -> ClusterReturn:
-        """The return to the usual values, by the model where there is one."""
-        return ClusterReturn(self._cluster, self.measurements)
+    def search(self) -> ClusterSearch:
+        """The search, where the model ends."""
+        return ClusterSearch(self._cluster)
 
     @cached_property
     def strategies(self) -> Sequence[Strategy]:
@@ -62,10 +62,9 @@ class ClusterHealing(HealedSystem):
         return (
             Undo(self.policy, self.restorable_values),
             steering,
-            Reapply(self.policy),
-            ClusterSearch(cluster, self.search),
+            self.search,
             SupplySteering(cluster),
-            self.returns,
+            self._returns,
             Improvement(cluster, steering),
             SupplyRestoring(cluster),
             ModelValues(cluster),
@@ -83,6 +82,8 @@ class ClusterHealing(HealedSystem):
         self._nodes_in_service = in_service
         self._is_doubted = doubted
         super().count(tick, doubted=doubted, trial=trial)
+        if doubted:
+            self._returns.interrupt()
         self._service.count(assessment)
         are_sensors_in_doubt = doubted or are_phases_unreliable(assessment)
         self._cluster.works_despite_doubt = are_sensors_in_doubt and self._service.has_improved
@@ -104,6 +105,13 @@ class ClusterHealing(HealedSystem):
     def need(self, tick: Assessed) -> Need | None:
         """Why the couplings should be steered, or None."""
         return self._gate.need(tick)
+
+    def plan(self, state: DurableState, tick: Assessed) -> Plan | None:
+        """What the next trial should do. The usual values return only after a time in which no KPI needs one."""
+        plan = super().plan(state, tick)
+        if (plan is not None and plan.need.breached) or self.need(tick) is not None:
+            self._returns.interrupt()
+        return plan
 
     def approved_need(self, tick: Assessed, proposal: str, strategy: Strategy) -> Need:
         """Why an approved trial is needed, and whether the model explains that."""

@@ -52,7 +52,7 @@ def approve(stage, direction, parameters):
 
 
 @scenario
-def search_trim_and_return():
+def search_check_and_return():
     return program().run(1100)
 
 
@@ -92,7 +92,7 @@ def restart_in_a_search():
 
 
 @scenario
-def harmful_values_undone():
+def harmful_values_taken_back():
     stage = GovernedCluster(Design(trouble_tick=60))
     stage.until(E.TRIAL_KEPT, 1200)
     cluster = stage.cluster

@@ -128,6 +128,8 @@ def _parameters(state: StateFields) -> Iterator[str]:
         healed = "" if usual is None else f"healed, yours was {usual:.15g}; "
         limits = f"{tunable['min']:.15g} to {tunable['max']:.15g}"
         yield f"{assignments({name: value})}  # {healed}{limits}, mode {tunable['mode']}"
+    if receipt := state.get("receipt"):
+        yield f"# {receipt}"
 
 
 def _unchecked(state: StateFields) -> Iterator[str]:

@@ -149,6 +149,9 @@ class ControllerFields(TypedDict):
     unhealthy: Annotated[list[str], "KPIs that are persistently outside a limit.", []]
     parameters: Annotated[dict[str, float] | None, "The parameters of a cluster or a program; else null.", None]
     tunables: Annotated[list[TunableFields], "The parameters that healing may change; empty for a fleet."]
+    receipt: Annotated[
+        str | None, "What the latest search for parameters has cost and gained; null before the first.", None
+    ]
     waiting: Annotated[list[WaitingFields], "Approved proposals that have not been carried out yet.", []]
     trials: Annotated[TrialCountsFields, "The trials of parameters so far."]
     refusals: Annotated[list[RefusalCountFields], "How often each guard has refused each action."]

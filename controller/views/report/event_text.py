@@ -465,6 +465,19 @@ def _measured_text(data: Json) -> str:
     )
 
 
+def receipt_text(receipt: Json) -> str:
+    """What a search has cost and gained, as estimates."""
+    cost, gain = ("{:.0f} to {:.0f} %".format(*(100.0 * share for share in receipt[name])) for name in ("cost", "gain"))
+    steps = counted(receipt["steps"], "step")
+    return f"the search's {steps} added an estimated {cost} to the violation with your values, and took off {gain}"
+
+
+def with_receipt(data: Json) -> str:
+    """Why a trial has ended, and the receipt if it was a search."""
+    receipt = (data.get("healing") or {}).get("receipt")
+    return "; ".join(filter(None, (data.get("reason"), receipt and receipt_text(receipt))))
+
+
 def bounds_text(data: Json) -> str:
     """The values beyond which KPIs have vanished; KeyError if no step was the cause."""
     sides = ((data["lowest"], "at least"), (data["highest"], "at most"))

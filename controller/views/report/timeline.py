@@ -10,7 +10,7 @@ from typing import Any
 
 from controller.views.answers.service_report import KeptFields, UndoneFields
 from controller.views.report.blocked import Blocked
-from controller.views.report.event_text import why_refused
+from controller.views.report.event_text import why_refused, with_receipt
 from controller.views.report.isolation_history import Ending, IsolationHistory, Step
 from state.journal.records import POLICY
 from state.machine.event import Event, EventKind
@@ -111,10 +111,10 @@ _TRIAL_CHANGES: Mapping[EventKind, Callable[[Mapping[str, Any], float], dict[str
         "ended_at_s": at_s,
         "measured": data.get("measured"),
         "without": data.get("without"),
-        "result": data.get("reason"),
+        "result": with_receipt(data) or None,
     },
     EventKind.ROLLBACK_INTENDED: lambda data, _: {
-        "rollback_reason": data["reason"],
+        "rollback_reason": with_receipt(data),
         "measured": data.get("measured"),
         "without": data.get("without"),
     },

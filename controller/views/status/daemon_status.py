@@ -20,7 +20,7 @@ from controller.views.alerting.alerts import safe_mode_exit
 from controller.views.answers.events import ChangeFields, EntryFields
 from controller.views.answers.status import ControllerFields, SafeModeFields, TunableFields, WaitingFields
 from controller.views.api.port import AmbiguousNameError
-from controller.views.report.event_text import Vocabulary, vocabulary, why_refused
+from controller.views.report.event_text import Vocabulary, receipt_text, vocabulary, why_refused
 from controller.views.report.plant_calendar import PlantCalendar
 from controller.views.report.run_record import Recorded, Refused, RunRecord
 from controller.views.status.event_index import EventIndex
@@ -409,6 +409,7 @@ def state(status: DaemonStatus) -> ControllerFields:
         "unhealthy": [] if status.assessment is None else list(status.assessment.unhealthy()),
         "parameters": None if status.parameters is None else status.parameters.as_dict(),
         "tunables": tunables(status),
+        "receipt": receipt_text(receipt) if (receipt := durable.healing and durable.healing.receipt) else None,
         "waiting": [
             _waiting(status, proposal)
             for proposal in durable.proposals.values()

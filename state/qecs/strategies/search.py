@@ -1,36 +1,73 @@
 """Lets the search heal a QECS cluster where its model ends."""
 
-from metrics.parameters import PARAMETER_BOUNDS
-from state.healing import Change
-from state.healing.strategies.search.search import Search
+from collections.abc import Mapping
+
+from metrics.cluster_diagnosis import are_phases_unreliable
+from metrics.parameters import PARAMETER_BOUNDS, Parameters
+from state.governor_inputs import Assessed
+from state.healing import Change, HealingPolicy
+from state.healing.declarations import Role, Tunable
 from state.healing.strategies.search.strategy import SearchStrategy
-from state.healing.strategy import Need, Outlook, Plan, Situation
+from state.healing.strategy import Outlook, Plan, Situation
+from state.journal.records import ALPHA, DurableState
 from state.qecs.declarations import SUPPLY_KPI
 from state.qecs.knowledge import ClusterKnowledge, modelled_environment
+
+SLOW_WAIT_MAX_S = 600.0  # if α must wait longer, the search has forgotten its look before it can use it
 
 
 class ClusterSearch(SearchStrategy):
     """The search for a cluster without a model, for the owner's KPIs and parameters, and for an unknown supply."""
 
-    def __init__(self, cluster: ClusterKnowledge, search: Search) -> None:
-        super().__init__(cluster.policy, search, cluster.before)
+    def __init__(self, cluster: ClusterKnowledge) -> None:
+        super().__init__(cluster.policy)
         self._cluster = cluster
+        self._is_for_supply = False  # ΔH has been outside its limit, and nothing calculates α
 
     def propose(self, situation: Situation) -> Plan | None:
-        """The first step for the broken limits, unless the model knows all that could help."""
+        """The first step of a trial, unless the model knows all that could help."""
         cluster, need = self._cluster, situation.need
-        is_for_supply = SUPPLY_KPI in situation.assessment.unhealthy() and not cluster.supply.is_known
         if need is None:
-            if not is_for_supply or cluster.expectations.has_model:
+            if cluster.returns_by_model or not cluster.is_idle(situation):
                 return None
-            return Plan(self._first_step(situation, [SUPPLY_KPI]), Need((SUPPLY_KPI,)))
+            # Bad sensors can hide a lasting drift.
+            may_relax = self._may_take_back(situation) and not are_phases_unreliable(situation.assessment)
+            return self._plan(situation, may_look=SUPPLY_KPI in situation.assessment.unhealthy(), may_relax=may_relax)
         has_own = cluster.policy.limits.own or not PARAMETER_BOUNDS.keys() >= situation.present.keys()
         if cluster.can_steer(situation, need) and not has_own:
             return None
-        broken = cluster.policy.limits.broken(situation.assessment)
-        change = self._first_step(situation, (*broken, SUPPLY_KPI) if broken and is_for_supply else broken)
-        return None if change is None else Plan(change, need)
+        return self._plan(situation, may_look=bool(cluster.policy.limits.broken(situation.assessment)), may_relax=False)
 
     def suggest(self, outlook: Outlook) -> Change | None:
         """The first step of a new search, where the model knows nothing."""
         return super().suggest(outlook) if modelled_environment(outlook) is None else None
+
+    def count(self, tick: Assessed, kpis: Mapping[str, float]) -> None:
+        """Add one tick. Only between trials, ΔH becomes an aim of the search or stops being one."""
+        if not self._is_on_trial:
+            is_broken = self._is_for_supply or SUPPLY_KPI in tick.assessment.unhealthy()
+            self._is_for_supply = is_broken and not self._cluster.supply.is_known
+        super().count(tick, kpis)
+
+    def _may_take_back(self, situation: Situation) -> bool:
+        """Whether the values are the search's own, or else so old that their model will not return soon."""
+        state = situation.state
+        changed_s = None if state.healing is None else state.healing.changed_s
+        is_old = changed_s is None or situation.now_s - changed_s >= self._policy.backoff_base_s
+        return is_old or state.last_direction in self.directions
+
+    def _is_aim(self, name: str) -> bool:
+        return self._is_for_supply if name == SUPPLY_KPI else super()._is_aim(name)
+
+    def _searched(self, policy: HealingPolicy, present: Parameters) -> list[Tunable]:
+        """α has lasting effects, so it needs a reason. ΔH alone is no reason to move the couplings."""
+        broken = () if self._search is None else self._search.broken
+        axes = [] if broken == (SUPPLY_KPI,) else super()._searched(policy, present)
+        if (policy.searches_slow or SUPPLY_KPI in broken) and policy.slow_every_s <= SLOW_WAIT_MAX_S:
+            axes += [axis for axis in policy.movable(present) if axis.role is Role.SLOW]
+        return axes
+
+    def _usual_values(self, state: DurableState, parameters: Parameters) -> dict[str, float]:
+        """α follows the supply instead, where that is known."""
+        usual = super()._usual_values(state, parameters)
+        return {name: value for name, value in usual.items() if name != ALPHA or not self._cluster.supply.is_known}

@@ -59,7 +59,7 @@ class SupplySteering(Strategy):
     def claim(self, trial: OpenTrial, state: DurableState) -> Claim:
         """A calculated step stays."""
         del trial, state
-        return Claim(support=Support.EXPECTED, moves_slow=True, acts_later="the effect of α takes minutes to show")
+        return Claim(support=Support.EXPECTED, moves_slow=True, kept_for="the effect of α takes minutes to show")
 
 
 class SupplyRestoring(SupplySteering):

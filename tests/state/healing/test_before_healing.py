@@ -2,54 +2,28 @@
 
 from dataclasses import replace
 
-import numpy as np
 import pytest
+from governor_stage import governing
+from steered_stage import drift
 
 from controller.config import loader
 from controller.config.policies import healing_policy
 from controller.views.report.event_text import sentence
-from state.healing.strategies.search.response_delay import find_response
 from state.healing.verdict import Verdict, without_chance_claim
 from state.healing.window import Comparison, Effect
 from state.journal.records import UNDO
 from state.machine.event import EventKind as E
+from state.qecs.declarations import ClusterPolicy
 from testbed.cluster.unfamiliar import OWNER_VALUES, Design, Load, Trouble
 from testbed.cluster.unfamiliar_runs import GovernedCluster, contest
 
 EARLY = Design(trouble_tick=60)
-CHANGES = (40, 44, 52, 58)  # two looks, in samples
 
 
 def healed(design=EARLY):
     governed = GovernedCluster(design)
     governed.until(E.TRIAL_KEPT, 1200)
     return governed
-
-
-def course(delay, rhythm):
-    """The losses of a cluster that follows both looks after a delay, or does not with None, under a rhythm."""
-    times = np.arange(110)
-    losses = 1.0 + rhythm(times) + np.random.default_rng(0).normal(0.0, 0.01, len(times))
-    for change, rise in zip(CHANGES, (0.2, -0.2, -0.15, 0.15), strict=True):
-        if delay is not None:
-            losses += rise * (1.0 - np.exp(-np.maximum(times + 1 - change - delay, 0) / 1.2))
-    return losses
-
-
-@pytest.mark.parametrize("delay", [0, 9, 36])
-def test_the_delay_is_found_under_a_larger_rhythm(delay):
-    """It is right to within a sample."""
-    response = find_response(course(delay, lambda times: 0.3 * np.sin(times / 3.0)), CHANGES)
-    assert response.is_sure
-    assert response.delay == pytest.approx(delay, abs=1)
-
-
-@pytest.mark.parametrize("period", [8, 10, 12, 16, 24, 40])
-@pytest.mark.parametrize("shape", [np.positive, np.sign])
-def test_a_rhythm_alone_gives_no_sure_delay(period, shape):
-    """That holds for waves and for steps, even if half a period is as long as a look."""
-    response = find_response(course(None, lambda times: 0.2 * shape(np.sin(2 * np.pi * times / period))), CHANGES)
-    assert response is None or not response.is_sure
 
 
 def test_a_late_cluster_is_healed_and_its_delay_is_remembered():
@@ -60,25 +34,41 @@ def test_a_late_cluster_is_healed_and_its_delay_is_remembered():
     assert (governed.false_claims(), governed.cluster.violations[-1]) == (0, 0.0)
 
 
-def test_values_that_have_become_harmful_are_undone_after_a_restart():
-    """The best setting moves the other way. IACE waits, names the cause, and avoids those values."""
+def test_values_that_have_become_harmful_are_taken_back_after_a_restart():
+    """The best setting moves the other way, so the owner's values return before the search goes on from them."""
     governed = healed(replace(EARLY, delay=30))
     cluster = governed.cluster
-    tuned = cluster.values
+    tuned, moved_tick = cluster.values, cluster.tick
     governed.restart()
     cluster.design = replace(cluster.design, second_tick=cluster.tick, second_best=(0.55, 0.65))
-    undone = governed.until(E.HEALING_UNDONE, 100)
-    assert governed.state.trial.direction == UNDO
-    governed.restart()  # its rollback would bring the harmful values back
-    reviewed = governed.until(E.HEALING_REVIEWED)
-    assert all(values == OWNER_VALUES for values in cluster.past_values[-100:])
-    assert (reviewed.data["was_cause"], governed.state.healing.harmful) == (True, tuned)
-    assert "healing_undone" in {refusal.guard for refusal in governed.refusals}
+    governed.tick(400)
+    assert OWNER_VALUES in cluster.past_values[moved_tick : moved_tick + 100]
+    assert tuned not in cluster.past_values[moved_tick + 100 :]
+
+
+def test_steered_values_that_do_harm_are_undone_after_a_restart():
+    """IACE restores the owner's values, waits, names the cause, and avoids its own."""
+    stage = governing(nodes=50, clusters=7, healing=ClusterPolicy(preventive=False))
+    stage.environment = drift(0.0)
+    stage.tick(60)
+    healthy = stage.kpis["gas"]
+    stage.environment, stage.unhealthy, stage.kpis["gas"] = drift(0.16), ("gas",), 0.93
+    stage.until(E.TRIAL_APPLIED)
+    stage.unhealthy, stage.kpis["gas"] = (), healthy
+    stage.until(E.TRIAL_KEPT)
+    tuned = stage.plant.parameters
+    stage.restart()
+    stage.kpis["gas"] = 0.5
+    stage.until(E.HEALING_UNDONE)
+    assert stage.state.trial.direction == UNDO
+    stage.restart()  # its rollback would bring the harmful values back
+    stage.unhealthy, stage.kpis["gas"] = ("gas",), 0.93
+    stage.until(E.HEALING_REVIEWED, 400)
+    [undone], [reviewed] = stage.of(E.HEALING_UNDONE), stage.of(E.HEALING_REVIEWED)
+    assert (reviewed.data["was_cause"], stage.state.healing.harmful) == (True, tuned)
+    assert "healing_undone" in stage.guards("heal")
     assert "your values return" in sentence(undone)
     assert "probably the cause" in sentence(reviewed)
-    reviewed_tick = cluster.tick
-    governed.tick(300)
-    assert tuned not in cluster.past_values[reviewed_tick:]
 
 
 def test_a_gain_that_is_lost_during_its_trial_is_not_kept():
@@ -88,19 +78,19 @@ def test_a_gain_that_is_lost_during_its_trial_is_not_kept():
     while cluster.tick < 200 or max(cluster.violations[-60:]) > 0.08:
         governed.tick()
     cluster.design = replace(cluster.design, second_tick=cluster.tick)
-    governed.until(E.HEALING_UNDONE, 200)
-    assert governed.of(E.TRIAL_KEPT) == []
+    governed.tick(600)
+    assert governed.false_claims() == 0
+    assert max(cluster.violations[-100:]) < 0.02
 
 
-def test_another_fault_is_not_blamed_on_healing_and_a_persons_value_stays():
-    """With the owner's values the cluster is as bad, so healing may go on."""
+def test_another_fault_takes_the_values_of_healing_back_and_leaves_a_persons():
+    """With the owner's values the cluster is as bad, so nothing shows that the others still help."""
     governed = healed()
     cluster = governed.cluster
-    cluster.values = cluster.values | {"lambda1": 0.25}
+    cluster.values = cluster.values | {"alpha": 1.2}
     cluster.design = replace(cluster.design, trouble=Trouble.NO_EFFECT, outside_cause=0.2)
-    reviewed = governed.until(E.HEALING_REVIEWED)
-    assert (reviewed.data["was_cause"], governed.state.healing.harmful) == (False, None)
-    assert cluster.past_values[-1] == OWNER_VALUES | {"lambda1": 0.25}
+    governed.until(E.HEALING_EXHAUSTED, 1500)
+    assert cluster.values == OWNER_VALUES | {"alpha": 1.2}
 
 
 def test_a_look_that_a_persons_change_has_ended_does_not_stay():
@@ -109,26 +99,25 @@ def test_a_look_that_a_persons_change_has_ended_does_not_stay():
     governed.until(E.TRIAL_APPLIED)
     governed.cluster.values = governed.cluster.values | {"alpha": 1.2}
     governed.tick(50)
-    assert governed.cluster.values == OWNER_VALUES | {"alpha": 1.2}
+    assert OWNER_VALUES | {"alpha": 1.2} in governed.cluster.past_values[-50:]
 
 
-def test_a_restart_does_not_hide_a_response_that_is_still_on_its_way():
-    """The look is rolled back, and the next one waits for the longest delay."""
-    governed = GovernedCluster(replace(EARLY, delay=150))
+def test_a_response_that_arrives_after_a_restart_proves_nothing():
+    """The new controller does not know the look that has caused it."""
+    governed = GovernedCluster(replace(EARLY, trouble=Trouble.ALREADY_BEST, delay=150))
     governed.until(E.TRIAL_APPLIED)
+    governed.tick(8)
     governed.restart()
-    restarted_s = governed.now_s
-    assert governed.until(E.TRIAL_STARTED).at_s - restarted_s > 180
-    assert "late_response" in {refusal.guard for refusal in governed.refusals}
+    governed.tick(600)
+    assert governed.of(E.TRIAL_KEPT) == []
 
 
 def test_fruitless_experiments_stop_and_a_restart_does_not_renew_them():
-    """The best setting is already set, so every look does harm. The alert says why IACE holds back."""
+    """The best setting is already set, so every look does harm. The alert says what IACE has tried."""
     governed = GovernedCluster(replace(EARLY, trouble=Trouble.ALREADY_BEST))
     exhausted = governed.until(E.HEALING_EXHAUSTED, 700)
-    assert "further experiments" in exhausted.data["reason"]
+    assert "no value is proven better than 0.3;" in exhausted.data["reason"]
     governed.restart()
-    governed.cluster.values = OWNER_VALUES | {"action_cost_limit": 0.06}  # which ends a mere pause
     trials = governed.state.trials
     governed.tick(150)
     assert governed.state.trials == trials
@@ -159,7 +148,7 @@ def test_a_single_step_claims_no_gain_that_the_cluster_has_had_by_itself(own_fal
 def test_the_search_leaves_alpha_alone(healing):
     """It needs the owner's leave, and a waiting time within which it can check a value."""
     governed = GovernedCluster(replace(EARLY, trouble=Trouble.NO_EFFECT), healing).run(500)
-    assert governed.state.trials > 1
+    assert len(governed.of(E.TRIAL_STEERED)) > 8
     assert {values["alpha"] for values in governed.cluster.past_values} == {OWNER_VALUES["alpha"]}
 
 

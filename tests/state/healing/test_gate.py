@@ -67,10 +67,10 @@ def test_the_guard_baseline_waits_for_enough_ticks():
 def test_the_guard_exhausted_pauses_the_search():
     """Without a model, further steps would be guesses."""
     stage = Stage(healing=BRIEF).reach(Phase.GOVERNING)
-    stage.state.exhausted_until_s = stage.shadow.exhausted_until_s = 15.0
+    stage.state.exhausted_until_s = stage.shadow.exhausted_until_s = 45.0
     stage.kpis["gas"] = 0.93
     stage.unhealthy = ("gas",)
-    assert (stage.until(EventKind.TRIAL_STARTED), stage.guards("heal")) == (15, {"exhausted"})
+    assert (stage.until(EventKind.TRIAL_STARTED), stage.guards("heal")) == (45, {"exhausted"})
 
 
 @pytest.mark.parametrize(

@@ -35,12 +35,12 @@ def submitted(stage, **values):
 
 
 @pytest.mark.parametrize("gauge", [LATENCY, replace(LATENCY, is_minimum=True)], ids=["at most", "at least"])
-def test_it_heals_within_the_ranges_and_takes_a_useless_change_back(gauge):
+def test_it_heals_within_the_ranges_and_keeps_no_useless_change(gauge):
     stage = governed(replace(DESIGN, gauges=(gauge,)))
     assert stage.until(E.TRIAL_KEPT, 900).data["healed"]
     system = stage.system
     assert system.violations[-1] == 0.0
-    assert system.values["cache"] == USUAL["cache"] != stage.of(E.TRIAL_STARTED)[0].data["to"]["cache"]
+    assert system.values["cache"] == USUAL["cache"]
     assert all(values["workers"] in range(2, 129) and 0 <= values["cache"] <= 500 for values in system.past_values)
 
 
@@ -113,7 +113,7 @@ def test_it_names_a_tool_that_resets_the_values_and_stops_trying():
     assert "setting the parameters back" in stage.until(E.HEALING_EXHAUSTED, 900).data["reason"]
     trials = stage.state.trials
     stage.tick(900)
-    assert stage.state.trials == trials <= 3
+    assert (stage.state.trials, len(stage.of(E.PARAMETERS_RESET))) == (trials, 3)
 
 
 def test_it_stops_looking_once_a_fault_has_passed():

@@ -3,14 +3,12 @@
 import math
 import random
 from dataclasses import replace
-from itertools import pairwise
 
 import pytest
 
 from metrics.parameters import Parameters
 from state.governor_inputs import WindowClosing
-from state.healing.declarations import Role
-from state.healing.strategies.search.small_steps import Lever, first_guess, nearby, step_towards, steps_between
+from state.healing.strategies.search.space import SearchSpace
 from state.machine.event import EventKind as E
 from state.qecs.declarations import ClusterPolicy
 from testbed.cluster.governed_kpis import GovernedKpis
@@ -21,8 +19,6 @@ POLICY = ClusterPolicy(preventive=False)
 WITH_ALPHA = replace(POLICY, searches_slow=True, slow_every_s=0.0)
 STRONGER = Dynamics(Parameters(0.6, 0.7), published=("gas",))
 NO_EFFECT = replace(STRONGER, trouble=Trouble.LASTING)
-COUPLINGS = Lever.of(POLICY, USUAL)
-ALPHA = Lever.of(POLICY, USUAL, Role.SLOW)
 
 
 def until(governed, kind, ticks_max=900):
@@ -62,9 +58,13 @@ def test_it_finds_an_optimum_in_any_direction(changes):
     if dynamics.weights[2]:  # a trial takes only one step of α
         until(governed, E.TRIAL_KEPT)
     assert holds(governed)
-    useless = COUPLINGS if dynamics.weights[2] else ALPHA
-    assert useless.moved(USUAL, governed.server.parameters) == USUAL
-    assert all(new == USUAL or steps_between(POLICY, old, new) <= 1 for old, new in pairwise(governed.parameters))
+    useless = ("lambda1", "lambda2") if dynamics.weights[2] else ("alpha",)
+    assert governed.server.parameters.only(useless) == USUAL.only(useless)
+    earlier = [USUAL]
+    for setting in dict.fromkeys(governed.parameters):
+        for name in ("lambda1", "lambda2"):
+            assert min(abs(math.log(setting[name] / other[name])) for other in earlier) <= math.log(POLICY.step) + 1e-9
+        earlier.append(setting)
 
 
 def test_the_verdict_has_only_published_kpis_and_a_true_estimate():
@@ -83,14 +83,13 @@ def test_nothing_is_kept_for_what_the_kpis_do_by_themselves(changes):
     assert (governed.of(E.TRIAL_KEPT), governed.server.parameters) == ([], USUAL)
 
 
-def test_a_collapsed_cluster_gets_the_first_guess_as_a_last_resort():
-    """The first steps towards it make things worse, but beyond them the limits hold."""
+def test_on_a_plateau_it_goes_further_in_untried_directions():
+    """The first steps change nothing, but beyond them the limits hold."""
     server = ToyServer(STRONGER)
     noise = random.Random(0)
 
     def step():
-        lambda2 = server.parameters.lambda2
-        score = 0.98 if lambda2 > 0.9 else 0.3 - 0.2 * abs(lambda2 - USUAL.lambda2)
+        score = 0.98 if server.parameters.lambda2 > 0.7 else 0.3
         return {name: noise.gauss(score, 0.003) for name in ("coherence", "gas")}
 
     server.step = step
@@ -98,7 +97,7 @@ def test_a_collapsed_cluster_gets_the_first_guess_as_a_last_resort():
 
 
 def test_a_brief_fault_starts_no_search():
-    """A fault is watched for a whole window first."""
+    """A fault is watched for half a minute first."""
     governed = GovernedKpis(ToyServer(replace(STRONGER, fault_ticks=18, lag_ticks=1.0)))
     governed.tick(200)
     assert set(governed.parameters) == {USUAL}
@@ -130,12 +129,13 @@ def test_unknown_kpis_take_the_search_back():
     assert (governed.of(E.TRIAL_STEERED), governed.server.parameters) == ([], USUAL)
 
 
-def test_a_closing_window_lets_it_check_what_it_has():
+def test_a_closing_window_ends_the_search_in_time():
     """It tries nothing new, so that the trial ends in time."""
     governed = governed_until(E.TRIAL_APPLIED)
     first_step = governed.server.parameters
     governed.submit(WindowClosing())
-    until(governed, E.TRIAL_KEPT, 120)
+    governed.tick(120)
+    assert governed.state.trial is None
     assert set(governed.parameters) == {USUAL, first_step}
 
 
@@ -145,7 +145,8 @@ def test_it_heads_for_the_values_that_were_healthy():
     governed.server.parameters = governed.server.dynamics.optimum
     governed.tick(FAULT_TICK)
     governed.server.parameters = USUAL
-    assert until(governed, E.TRIAL_STARTED, 30)["to"] == Parameters(0.2, 0.234).as_dict()
+    step = until(governed, E.TRIAL_STARTED, 30)["to"]
+    assert step["lambda1"] * step["lambda2"] == pytest.approx(USUAL.lambda1 * USUAL.lambda2 / POLICY.step, rel=0.01)
 
 
 @pytest.mark.parametrize("changes", [{}, {"optimum": Parameters(alpha=0.4), "weights": (0.0, 0.0, 1.0)}])
@@ -157,7 +158,7 @@ def test_the_usual_values_return_only_after_the_fault(changes):
     until(governed, E.TRIAL_ROLLED_BACK)
     governed.tick(30)
     assert holds(governed)
-    assert 0 < sum(kpis["gas"] < 0.95 for kpis in governed.kpis[healed_at:]) <= 15
+    assert sum(kpis["gas"] < 0.95 for kpis in governed.kpis[healed_at:]) <= 15
     governed.restart(down_s=0.0)
     governed.server.dynamics = replace(governed.server.dynamics, fault_ticks=0)
     governed.tick(350)
@@ -165,30 +166,31 @@ def test_the_usual_values_return_only_after_the_fault(changes):
 
 
 @pytest.mark.parametrize("start", [Parameters(0.01, 0.01, 0.0), Parameters(1.0, 1.0, 2.0), Parameters(0.5, 1.0, 1.0)])
-@pytest.mark.parametrize("lever", [COUPLINGS, ALPHA], ids=["couplings", "alpha"])
-def test_steps_stay_within_the_bounds(start, lever):
-    """There is a first step from anywhere."""
-    assert step_towards(POLICY, start, first_guess(POLICY, start, lever)) != start
-    for setting in nearby(POLICY, start, lever):
-        assert Parameters.of(setting.as_dict()) == lever.moved(start, setting)
+def test_steps_stay_within_the_bounds(start):
+    """There is a step of each parameter from anywhere."""
+    space = SearchSpace(POLICY, start)
+    for axis in space.axes:
+        steps = space.steps(axis, start, [], is_bold=True)
+        assert steps
+        assert [axis.problem(step[axis.name]) for step in steps] == [""] * len(steps)
 
 
 @pytest.mark.parametrize("alpha", [0.1, 0.3, 0.55])
 def test_no_step_stops_the_emission(alpha):
-    """Neither a guess nor a look takes α below a tenth."""
+    """No look takes α below a tenth."""
     start = Parameters(alpha=alpha)
-    guesses = [first_guess(POLICY, start, ALPHA, pauses) for pauses in range(3)]
-    assert min(setting.alpha for setting in [*guesses, *nearby(POLICY, start, ALPHA)]) == 0.1
+    space = SearchSpace(POLICY, start)
+    assert min(step.alpha for axis in space.axes for step in space.steps(axis, start, [start], is_bold=True)) == 0.1
 
 
 def test_a_supply_problem_gets_alpha_at_its_pace():
-    """ΔH is too high unless α is lower. The search looks, waits for `alpha_every_s`, and keeps the value."""
+    """ΔH is too high unless α is lower. α may not change often enough for a check, so no effect is claimed."""
     server = ToyServer(STRONGER)
     noise = random.Random(0)
     server.step = lambda: {"gas": 0.975, "delta_entropy": noise.gauss(0.003 * server.parameters.alpha, 0.0001)}
     governed = GovernedKpis(server)
-    assert until(governed, E.TRIAL_KEPT)["healed"]
-    steps = enumerate(pairwise(governed.parameters))
-    look_tick, final_tick = (tick for tick, (old, new) in steps if new not in (old, USUAL))
-    assert final_tick - look_tick >= POLICY.slow_every_s
+    kept = until(governed, E.TRIAL_KEPT)
+    assert (kept["healed"], kept["well"]) == (False, True)
+    governed.tick(int(POLICY.slow_every_s) - 60)
+    assert set(governed.parameters) == {USUAL, USUAL | {"alpha": 0.5}}
     assert server.parameters == USUAL | {"alpha": 0.5}

@@ -14,7 +14,7 @@ from state.healing.runner import DEADLINE_TICKS
 from state.healing.strategy import Need, Plan, Step, Strategy
 from state.healing.system import HealedSystem
 from state.healing.verdict import Claim, Support
-from state.journal.records import REAPPLY, ProposalStatus
+from state.journal.records import ProposalStatus
 from state.machine.event import EventKind as E, Phase
 
 DEATHS = ("null", "silent", "mute")
@@ -57,7 +57,7 @@ def reckless(seed, *, chance_of_step=0.03):
             return rng.random() < 0.7
 
         def claim(self, _trial, _state):
-            return Claim(support=rng.choice(list(Support)), acts_later=rng.choice(("", "it acts later")))
+            return Claim(support=rng.choice(list(Support)), kept_for=rng.choice(("", "it acts later")))
 
         def _values(self, situation):
             return situation.present | {"workers": rng.randint(2, 40), "cache": rng.choice((100, 150, 300))}
@@ -241,7 +241,7 @@ def test_proven_values_return_at_once_after_each_restart_of_the_program():
         stage.program.values = dict(OWNERS)
         stage.tick(2)
         stage.restart()
-        assert stage.until(E.TRIAL_STARTED, 40).data["direction"] == REAPPLY
+        assert stage.until(E.TRIAL_STARTED, 40).data["reason"].endswith("these values have helped before")
         assert stage.until(E.TRIAL_KEPT).data["healed"]
         assert stage.program.values == proven
 

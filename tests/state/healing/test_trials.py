@@ -13,6 +13,7 @@ from state.exit_codes import ExitCode, Outcome
 from state.governor_inputs import CorrectionsOpened, Ended, InvariantBroken, ProposalWritten, WindowClosing, WindowEnded
 from state.healing.delay import response_ticks_max
 from state.healing.pending_writes import LATE_MAX_S
+from state.healing.strategies.search.blocks import BLOCK_S
 from state.healing.window import Effect, Window, compare, t_quantile
 from state.machine.event import EventKind as E, Phase
 from state.nodes.guards.guards import Guard
@@ -20,7 +21,7 @@ from state.qecs.declarations import ClusterLimits, ClusterPolicy
 
 DEFAULT = Parameters()
 BOTH_UP = Parameters(lambda1=0.45, lambda2=0.525)
-FIRST_STEP = Parameters(lambda1=0.349, lambda2=0.407)  # of the search, which is small for a slight violation
+FIRST_STEP = Parameters(lambda1=0.367)  # of the search, which is small for a slight violation
 QUICK = ClusterPolicy(settle_ticks=2, measure_ticks=5, holdoff_s=0.0, trials_max=3)
 LATEST = response_ticks_max(ClusterPolicy())  # for which a trial waits while the system shows no response
 BREACH = InvariantBroken("quorum_holds", "c0 keeps 2")
@@ -62,7 +63,7 @@ def respond(stage, cost, kind):
     """Let the action cost approach this one as λ1 moves, until there is such an event."""
     earlier = stage.state.trial.previous if stage.state.trial else stage.plant.parameters.as_dict()
     usual = stage.kpis["action_cost"]
-    for _ in range(400):
+    for _ in range(900):
         distance = abs(math.log(stage.plant.parameters.lambda1 / earlier["lambda1"]))
         stage.kpis["action_cost"] = usual + (cost - usual) * math.tanh(3.0 * distance)
         if any(event.kind is kind for event in stage.tick()):
@@ -101,7 +102,7 @@ def test_an_isolation_delays_trials_in_small_plants(nodes, clusters, delay_s):
     since_s = stage.now_s
     stage.unhealthy = ("action_cost",)
     stage.until(E.TRIAL_STARTED)
-    assert stage.now_s - since_s == delay_s
+    assert delay_s <= stage.now_s - since_s <= max(delay_s, BLOCK_S)  # the search decides after each block
     assert stage.guards("heal") == ({"holdoff"} if delay_s > 1 else set())
 
 
@@ -216,6 +217,7 @@ def test_a_healed_cluster_forgets_its_failures():
     stage.until(E.TRIAL_ROLLED_BACK)
     respond(stage, 0.07, E.TRIAL_KEPT)
     assert stage.state.failed_trials == 1
+    stage.plant.parameters = Parameters(lambda1=0.5)
     stage.restart()
     respond(stage, 0.04, E.TRIAL_KEPT)
     assert stage.state.failed_trials == 0
@@ -225,7 +227,7 @@ def test_trials_are_rationed():
     """When the bucket of trials is empty the next one waits until there is one in it."""
     stage = on_trial(ClusterPolicy(settle_ticks=2, measure_ticks=5, holdoff_s=0.0, burst=1.0, per_hour=36.0))
     first_s = stage.of(E.TRIAL_STARTED)[0].at_s
-    with_cost(stage, 0.09, E.TRIAL_ROLLED_BACK)
+    stage.restart()
     stage.until(E.TRIAL_STARTED)
     assert (stage.now_s - first_s, stage.guards("heal")) == (100.0, {Guard.RATE})
 

@@ -91,7 +91,7 @@ def test_a_pause_does_not_undo_a_change_that_was_seen_only_once(stage):
     stage.tick()
     stage.command(Pause(60.0))
     stage.tick(2)
-    assert (stage.plant.parameters.alpha, stage.state.tuned.keys()) == (1.05, {"lambda1", "lambda2"})
+    assert (stage.plant.parameters.alpha, len(stage.state.tuned)) == (1.05, 1)
 
 
 def test_a_change_right_after_a_rollback_is_no_failed_rollback():

@@ -1,140 +1,320 @@
-"""Offers the search as a strategy: says when it may begin, and keeps its budget up to date."""
+"""Offers the search as a strategy: says what it may do, maps its steps to trials, and journals its findings."""
 
-from collections.abc import Mapping, Sequence
+import math
+from collections.abc import Mapping
+from functools import partial
+
+import numpy as np
 
 from metrics.parameters import Parameters
+from state.governor_inputs import Assessed
 from state.healing import Change, HealingPolicy
-from state.healing.before_healing import BeforeHealing
+from state.healing.declarations import Role, Tunable
 from state.healing.silence import Bounds
-from state.healing.strategies.search.course import Allowance
+from state.healing.strategies.restore import usual_values
+from state.healing.strategies.search.budget import Budget
+from state.healing.strategies.search.looks import QUIET_S
+from state.healing.strategies.search.moves import LIKELY, SURE, Permissions, Reason
+from state.healing.strategies.search.objective import Objective
+from state.healing.strategies.search.observations import observations
 from state.healing.strategies.search.search import Search
-from state.healing.strategies.search.small_steps import Lever, first_guess, step_towards
-from state.healing.strategy import Outlook, Plan, Situation, Step, Strategy
+from state.healing.strategies.search.space import SearchSpace
+from state.healing.strategy import Need, Outlook, Plan, Situation, Step, Strategy
 from state.healing.trial import OpenTrial
 from state.healing.verdict import Claim, Support
-from state.healing.window import Figures
-from state.journal.records import APPROVED_SEARCH, SEARCH, DurableState
-from state.machine.event import Event, EventKind
+from state.healing.window import Figures, figures
+from state.journal.records import APPROVED_SEARCH, RELAX, SEARCH, DurableState, RollbackFault
+from state.machine.event import Event, EventKind, Phase
+
+STEPS_MAX = 60  # of one trial, after which it tries nothing new
+NEW_PROBLEM_FACTOR = 2.0  # a violation that has grown by so much ends a pause
 
 
 class SearchStrategy(Strategy):
-    """Heals broken limits by small steps, and keeps only a setting that it has proven."""
+    """Heals broken limits by small steps, keeps only what it has proven, and goes back once it can."""
 
-    directions = (SEARCH, APPROVED_SEARCH)
+    directions = (SEARCH, APPROVED_SEARCH, RELAX)
     is_by_model = False
     rests_on_baseline = False
     takes_steps = True
     measures_delay = True
 
-    def __init__(self, policy: HealingPolicy, search: Search, before: BeforeHealing) -> None:
+    def __init__(self, policy: HealingPolicy) -> None:
         self._policy = policy
-        self._search = search
-        self._before = before
+        self._search: Search | None = None
+        self._is_informed = False  # whether the search has what the journal remembers
+        self._is_on_trial = False  # whether a trial of the search is open
+        self._refused: set[Parameters] = set()
+        self._paused_violation: float | None = None  # when healing began to pause
+        self._now_s = math.nan
+        self._tick_s = 1.0
+
+    def count(self, tick: Assessed, kpis: Mapping[str, float]) -> None:
+        """Add one tick, with no KPIs if one is unknown."""
+        setting, now_s = tick.parameters, tick.assessment.plant_time_s
+        self._tick_s = now_s - self._now_s if now_s > self._now_s else self._tick_s
+        self._now_s = now_s
+        if setting is None:
+            return
+        targets = [target for name, target in self._policy.limits.judged.items() if name in kpis and self._is_aim(name)]
+        search = self._search
+        if search is None or search.base.keys() != setting.keys() or (targets and targets != search.targets):
+            self._search = search = Search(self._policy, targets, setting) if targets else None
+            self._is_informed = False
+        if search is None or not search.space.axes:
+            return
+        if not self._is_on_trial and search.blocks.stays and setting != search.blocks.present:
+            search.remedies.rearm()  # a restart may have brought the owner's values back
+            search.rest_at(setting)
+        search.count(now_s, setting, kpis if targets else {}, tick.published.get(self._policy.load, math.nan))
+
+    def restart(self) -> None:
+        """Forget what was learned, because the situation has changed."""
+        self._search = None
+        self._refused.clear()
+
+    @property
+    def delay_ticks(self) -> int | None:
+        """How late the system responds; None until that is sure."""
+        delay_s = None if self._search is None else self._search.known_delay_s
+        return None if delay_s is None else round(delay_s / self._tick_s)
+
+    @property
+    def is_waiting(self) -> bool:
+        """Whether it is too early to say that the search has nothing to try."""
+        return self._search is not None and self._search.is_waiting
+
+    def summary(self) -> str:
+        """What the search has tried and seen, and whether its budget is spent; "" if it has tried nothing."""
+        search = self._search
+        seen = "" if search is None else observations(search)
+        if search is not None and search.looks.is_saving_up:
+            return "; ".join(filter(None, (seen, "further experiments could cost more than they are likely to gain")))
+        return seen
 
     def follows(self, direction: str, proposal: str | None) -> bool:
         """A proposal with the direction `SEARCH` covers only its own values."""
-        return direction == APPROVED_SEARCH or (direction == SEARCH and proposal is None)
+        return direction in self.directions and (direction == APPROVED_SEARCH or proposal is None)
 
     def propose(self, situation: Situation) -> Plan | None:
-        """The first step for the broken limits."""
-        if situation.need is None:
-            return None
-        change = self._first_step(situation, self._policy.limits.broken(situation.assessment))
-        return None if change is None else Plan(change, situation.need)
+        """The first step of a trial."""
+        return self._plan(situation, may_look=True, may_relax=situation.state.phase is Phase.GOVERNING)
 
     def suggest(self, outlook: Outlook) -> Change | None:
-        """The first step of a new search."""
+        """The first step of a new search: of the next parameter, as the owner expects, or else into its range."""
         policy, present = self._policy.with_approval(), outlook.present
-        lever = Lever.of(policy, present)
+        axes = self._searched(policy, present)
         # Healing repeats its own searches, so only parameters that need an approval are worth a further proposal.
-        if outlook.attempts > 0 and len(lever) == len(Lever.of(self._policy, present)):
+        if outlook.attempts > 0 and len(axes) == len(self._searched(self._policy, present)):
             return None
-        for attempts in (outlook.attempts, outlook.attempts + 1):  # a bound may block one direction
-            guess = outlook.bounds.confined(present, first_guess(policy, present, lever, attempts))
-            if (step := step_towards(policy, present, guess)) != present:
-                return Change(APPROVED_SEARCH, step, "a search")
-        return None
-
-    def prepare_approved(self, situation: Situation) -> None:
-        """Let the search also move the parameters that need an approval."""
-        self._allow(situation)
-        self._search.prepare_approved(situation.present, self._policy.limits.broken(situation.assessment))
-
-    def missing_ticks(self) -> int:
-        """How much longer a new fault must be watched."""
-        return self._search.missing_ticks()
+        broken = [target for name, target in policy.limits.targets.items() if name in outlook.unhealthy]
+        steps = SearchSpace(policy, present).first_steps(axes, present, broken)
+        allowed = [step for step in steps if outlook.bounds.including(present).allow(step)]
+        return Change(APPROVED_SEARCH, allowed[outlook.attempts % len(allowed)], "a search") if allowed else None
 
     def next_step(self, trial: OpenTrial, situation: Situation) -> Step | None:
-        """The search's next step."""
-        self._allow(situation)
-        return self._search.next_step(situation.present, trial.steps, may_explore=trial.may_explore)
+        """The search's next step, or a rollback once it has settled at the earlier values."""
+        search = self._informed(situation.state)
+        if search is None:
+            return None
+        may_explore = trial.may_explore and trial.steps < STEPS_MAX
+        may_relax = may_explore and trial.journaled.direction == RELAX
+        move = search.next_move(self._permissions(situation, may_look=may_explore, may_relax=may_relax))
+        if move is not None:
+            return Step(move.setting, move.reason)
+        if search.is_settled and search.base == trial.previous:
+            return Step(None, "no setting that was tried did better than the earlier values")
+        return None
 
     @property
     def is_finished(self) -> bool:
         """Whether the search has reached its last setting."""
-        return self._search.is_finished
+        return self._search is not None and self._search.is_settled
 
     def is_rollback_worse(self, trial: OpenTrial) -> bool:
-        """Whether the latest step is proven."""
-        return self._search.is_proven(trial.previous, trial.proposed)
+        """Whether the latest step is the search's base, and that is proven or nearer to the owner's values."""
+        search = self._search
+        if search is None or search.base != trial.proposed or search.base == trial.previous:
+            return False
+        return self._is_retreat(trial) or (
+            search.incumbent.is_confirmed(trial.previous) and self._chance_of_gain(trial) >= LIKELY
+        )
 
     def figures_without(self, trial: OpenTrial, measured: Figures) -> dict[str, float] | None:
-        """The figures that the fitted responses give for the earlier values."""
-        estimate = self._search.evidence.figures_with(trial.previous)
-        return {**measured, **estimate} if estimate else None
+        """The figures that the model gives for the earlier values; a remedy is compared with the time before it."""
+        search, limits = self._search, self._policy.limits
+        if search is None or self._objective is None or self._is_remedy(trial):
+            return None
+        levels = self._objective.compare(trial.previous).levels[..., 0]
+        outcomes = {target.name: target.value(draws) for target, draws in zip(search.targets, levels, strict=True)}
+        errors = {f"{name}_se": float(values.std()) for name, values in outcomes.items()}
+        errors |= dict.fromkeys(("violation_se", "objective_se"), float(limits.violation(outcomes).std()))
+        medians = {name: float(np.median(values)) for name, values in outcomes.items()}
+        return {**measured, **figures({**measured, **medians}, limits), **errors}
 
     def claim(self, trial: OpenTrial, state: DurableState) -> Claim:
-        """Its own proof decides."""
-        is_proven = self.is_rollback_worse(trial) and not self._before.is_worse(state)
-        return Claim(support=Support.PROVEN if is_proven else Support.REFUTED, moves_slow=True)
+        """Its own proof decides. Values without one stay only while they hold the limits, or if they are a retreat."""
+        del state
+        search = self._search
+        if self._is_remedy(trial):
+            return Claim(moves_slow=True)
+        is_checked = search is not None and (search.incumbent.is_confirmed(trial.previous) or self._is_retreat(trial))
+        if is_checked and self._chance_of_gain(trial) >= SURE:
+            return Claim(support=Support.PROVEN, moves_slow=True)
+        if self._is_retreat(trial):
+            reason = "the limits hold"
+            return Claim(support=Support.REFUTED, kept_for=Reason.NOT_HELPING if search and search.broken else reason)
+        unproven = "the limits hold, but nothing proves that these values are the cause"
+        return Claim(support=Support.REFUTED, kept_for="" if search is None or search.broken else unproven)
 
     def findings(self, trial: OpenTrial) -> Mapping[str, object]:
-        """The delay, and the debt with what this search has added to the violation."""
-        if trial.last_shown is None:
+        """The delay, the remedies, the debt and the receipt."""
+        search = self._search
+        if search is None or trial.last_shown is None or not self._is_informed:
             return {}
-        debt = self._before.debt_at_start + self._search.added_violation
-        return {"delay_ticks": self._search.delay_ticks, "debt": debt}
-
-    def final_findings(self, state: DurableState, gain: Figures | None, *, replaced: bool) -> Mapping[str, object]:
-        """What the values that stay may leave of the violation, and the debt after them."""
-        if replaced:
-            return self._before.after_replacement(state)
-        return {} if gain is None else self._before.after_gain(state, gain["violation"])
+        found = {"delay_ticks": self.delay_ticks, "remedies": search.remedies.by_kpi or None}
+        if trial.journaled.direction == RELAX:
+            return found
+        return found | {"debt": round(search.budget.debt, 3), "receipt": search.budget.receipt()}
 
     def note_refusal(self, setting: Parameters) -> None:
         """Avoid the setting."""
-        self._search.note_refusal(setting)
+        self._refused.add(setting)
 
     def note(self, event: Event, state: DurableState) -> None:
-        """Follow the trials, and forget what an event has made outdated."""
-        data = event.data
-        if event.kind is EventKind.TRIAL_STARTED and state.trial is not None and state.trial.is_search:
-            self._search.note_trial(Parameters.of(data["from"]), Parameters.of(data["to"]))
-        elif event.kind is EventKind.TRIAL_APPLIED and "shown" in data and state.trial and state.trial.requested:
-            self._search.note_alteration(Parameters.of(state.trial.requested), Parameters.of(data["shown"]))
-        elif event.kind is EventKind.KPIS_VANISHED and state.trial is not None:
-            self._search.note_retreat(Parameters.of(state.trial.proposed))
-        elif event.kind is EventKind.HEALING_UNDONE:
-            self._search.forget_healthy_values()
-        elif event.kind is EventKind.HEALING_EXHAUSTED and not data.get("unseen"):
-            self._search.forget_refusals()
-        elif data.get("replaced") or data.get("restores_others"):
-            self._search.restart()
+        """Follow the trials."""
+        search, trial, data = self._search, state.trial, event.data
+        if event.kind is EventKind.HEALING_EXHAUSTED and not data.get("unseen"):
+            self._refused.clear()  # the system may have refused everything for a while
+        was_on_trial, self._is_on_trial = self._is_on_trial, trial is not None and trial.is_search
+        if search is None or not search.blocks.stays:
+            return
+        if was_on_trial and data.get("replaced"):  # a person's values stay, and those of a look do not
+            search.rest_at(search.blocks.present | search.base.only(data["remaining"]))
+        elif was_on_trial and trial is None:
+            search.rest_at(search.blocks.present)
+        if trial is None or not self._is_on_trial:
+            return
+        if event.kind in (EventKind.TRIAL_STARTED, EventKind.TRIAL_STEERED):
+            if data.get("from") and Parameters.of(data["from"]) in self._refused:  # the runner has stepped back
+                search.rest_at(Parameters.of(data["to"]))
+            search.note_step(Parameters.of(data["to"]))
+        elif event.kind is EventKind.TRIAL_APPLIED and "shown" in data and trial.requested:
+            self._refused.add(Parameters.of(trial.requested))
+            search.note_alteration(Parameters.of(trial.requested), Parameters.of(data["shown"]))
+        elif event.kind is EventKind.ROLLBACK_INTENDED:
+            if trial.fault is RollbackFault.NEITHER:
+                search.remedies.rearm()
+            elif search.base != trial.previous:
+                self._refused.add(search.base)
 
-    def _first_step(self, situation: Situation, broken: Sequence[str]) -> Change | None:
-        """The first step for these broken limits, unless healing pauses after a search for the same problem."""
-        state = situation.state
-        is_paused = situation.now_s < state.exhausted_until_s and not self._search.is_new_problem
-        if is_paused or not broken:
+    @property
+    def _objective(self) -> Objective | None:
+        return self._search.evidence.objective if self._search and self._search.evidence else None
+
+    def _plan(self, situation: Situation, *, may_look: bool, may_relax: bool) -> Plan | None:
+        search = self._informed(situation.state)
+        if search is None:
             return None
-        self._allow(situation)
-        return self._search.first_step(situation.present, broken, state.exhaustions)
+        may_look = may_look and not self._is_paused(search, situation)
+        move = search.next_move(self._permissions(situation, may_look=may_look, may_relax=may_relax))
+        if move is None:
+            return None
+        if not search.broken:
+            reason = move.reason if move.reason is Reason.CHEAPER else "a KPI is close to its limit"
+            return Plan(Change(RELAX, move.setting, reason), Need())
+        reason = f"{self._policy.limits.labels(search.broken)} outside limits"
+        if move.reason in (Reason.REMEDY, Reason.NOT_HELPING):
+            reason += f", and {move.reason}"
+        return Plan(Change(SEARCH, move.setting, reason), situation.need or Need(search.broken))
 
-    def _allow(self, situation: Situation) -> None:
-        """Update the search's budget, the values that it must avoid, and whether it may change a slow parameter."""
-        state, before = situation.state, self._before
-        is_slow_due = state.slow_parameter_age_s(situation.now_s) >= self._policy.slow_every_s
-        harmful = before.harmful_values(state, situation.now_s)
-        start = situation.present if state.trial is None else Parameters.of(state.trial.previous)
+    def _is_aim(self, name: str) -> bool:
+        """Whether the search holds a KPI within its limit."""
+        return name in self._policy.limits.targets
+
+    def _searched(self, policy: HealingPolicy, present: Parameters) -> list[Tunable]:
+        """The parameters that the search may move."""
+        return [axis for axis in policy.movable(present) if axis.role is Role.SEARCHED]
+
+    def _informed(self, state: DurableState) -> Search | None:
+        """The search, with what the journal remembers of earlier ones."""
+        search, record = self._search, state.healing
+        if search is not None and record is not None and not self._is_informed:
+            search.remedies.by_kpi = record.remedies or {}
+            search.budget = Budget(record.debt)
+            search.known_delay_s = None if record.delay_ticks is None else record.delay_ticks * self._tick_s
+        self._is_informed = True
+        return search
+
+    def _is_paused(self, search: Search, situation: Situation) -> bool:
+        """Whether healing pauses after a fruitless search for the same problem."""
+        violation = search.blocks.violation_since(situation.now_s - QUIET_S)
+        if situation.now_s < situation.state.exhausted_until_s:
+            if self._paused_violation is None and search.blocks.is_broken:
+                # A search that waits for its budget rests already.
+                self._paused_violation = 0.0 if search.looks.is_saving_up else violation
+            return self._paused_violation is None or violation <= NEW_PROBLEM_FACTOR * self._paused_violation
+        if self._paused_violation is not None:
+            self._paused_violation = None
+            search.resume()
+        return False
+
+    def _permissions(self, situation: Situation, *, may_look: bool, may_relax: bool) -> Permissions:
+        state, present, trial = situation.state, situation.present, situation.state.trial
+        policy = self._policy.with_approval() if trial and trial.direction == APPROVED_SEARCH else self._policy
+        start = present if trial is None else present | trial.previous
+        home = start | self._usual_values(state, start)
+        axes = self._searched(policy, start)
+        return Permissions(home, axes, partial(self._may_set, situation, start, home, axes), may_look, may_relax)
+
+    def _usual_values(self, state: DurableState, parameters: Parameters) -> dict[str, float]:
+        """The owner's values, to which the search may return."""
+        return usual_values(state, self._policy.unobserved(parameters))
+
+    def _may_set(
+        self, situation: Situation, start: Parameters, home: Parameters, axes: list[Tunable], setting: Parameters
+    ) -> bool:
+        """Whether the search may set these values. The way between the trial's and the owner's is always open."""
+        state, present = situation.state, situation.present
         bounds = Bounds.in_force(state.healing, situation.now_s).including(start)
-        self._search.reach.allowance = Allowance(before.level, before.credit(state), harmful, is_slow_due, bounds)
+        if setting != start and (setting in self._refused or not bounds.allow(setting)):
+            return False
+        is_slow_due = state.slow_parameter_age_s(situation.now_s) >= self._policy.slow_every_s
+        for axis in self._policy.parameters:
+            value = setting.get(axis.name)
+            if value is None or value in (present[axis.name], start[axis.name]):
+                continue
+            is_homeward = (value - start[axis.name]) * (value - home[axis.name]) <= 0.0
+            if not is_homeward and (axis.name not in (allowed.name for allowed in axes) or axis.problem(value)):
+                return False
+            is_small = abs(value - present[axis.name]) <= self._policy.slow_step + 1e-9
+            if axis.role is Role.SLOW and not (is_small and (is_slow_due or value == home[axis.name])):
+                return False
+        return True
+
+    def _chance_of_gain(self, trial: OpenTrial) -> float:
+        """The probability that the trial's latest values improve the KPIs that those before it leave outside limits."""
+        objective = self._objective
+        if objective is None or trial.previous == trial.proposed:
+            return 0.0
+        comparison = objective.compare(trial.previous, trial.proposed)
+        before, after = comparison.levels[comparison.outside()].sum(axis=0).T
+        return float((after < before).mean())
+
+    def _is_remedy(self, trial: OpenTrial) -> bool:
+        """Whether the trial has begun with a broken limit, and rests at values that have healed it before."""
+        return self._search is not None and self._search.incumbent.is_remedy and trial.journaled.direction != RELAX
+
+    def _is_retreat(self, trial: OpenTrial) -> bool:
+        """Whether the trial has moved each parameter only towards the owner's value, or in its preferred direction."""
+        objective = self._objective
+        if objective is None:
+            return False
+        changes = (
+            (axis, trial.previous.get(axis.name), trial.proposed.get(axis.name)) for axis in objective.space.axes
+        )
+        return all(
+            (new - old) * (new - objective.home[axis.name]) <= 0.0 or (new - old) * axis.prefer > 0
+            for axis, old, new in changes
+            if old is not None and new is not None
+        )
