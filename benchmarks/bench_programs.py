@@ -6,7 +6,7 @@
     python benchmarks/bench_programs.py --cases 48 --kinds FILE          # programs of your own
 
 `testbed/programs/` has the programs and the rivals. A FILE has `KINDS`, and may import `Program` and `Range` from
-`programs`. Two fifths of the cases are scraped every 15 s, as means of a minute. IACE is given that window and the load.
+`programs`. Two fifths of the cases are scraped every 15 s, as means of a minute. IACE knows that window and the load.
 Each rival has those of its settings that did best on these very cases. The exit code is 1 if IACE harms too many cases,
 or, with the built-in programs, gains too little.
 """
@@ -142,7 +142,7 @@ def twists(run_all: Callable[..., Iterator], seeds: range) -> Iterator[Sequence[
     yield "what else happens", "cases", "with IACE"
     for twist in (Twist.UNKNOWN_KPIS, Twist.RESTARTS):
         alone, violations, best = zip(*run_all(partial(twisted, twist), seeds), strict=True)
-        worse = sum(map(is_worse_off, violations, alone))
+        worse = sum(map(is_worse_off, violations, alone, strict=True))
         yield twist, len(seeds), f"{100 * gain_share(alone, violations, best):.0f} % of the gain; {worse} worse off"
     times = [pair for pair in run_all(times_to_heal, seeds) if not any(map(math.isnan, pair))]
     first_s, second_s = (fmean(column) for column in zip(*times, strict=True)) if times else (math.nan, math.nan)

@@ -22,7 +22,7 @@ type Method = Callable[[Floats, float, np.random.Generator], Proposals]  # from 
 
 def tpe(start: Floats, violation: float, random: np.random.Generator) -> Proposals:
     """Optuna's default sampler."""
-    import optuna  # only the benchmark needs it
+    import optuna  # noqa: PLC0415 - only the benchmark needs it
 
     optuna.logging.set_verbosity(optuna.logging.ERROR)
     space = {str(axis): optuna.distributions.FloatDistribution(0.0, 1.0) for axis in range(len(start))}

@@ -1,5 +1,7 @@
 """`iace run` and `iace govern` heal a reference cluster that shows too little for the model, and report it truly."""
 
+from statistics import fmean
+
 import pytest
 
 from metrics.observation import SIGNAL_NAMES
@@ -25,9 +27,18 @@ def test_weak_couplings_are_healed(command, kpis, signals):
         run = run_case(Case("weak couplings", "strong", "GOVERNING", 30, command, 4), 400)
     assert violation(run.history.snapshots[-1].kpis) == 0.0
     if command == "govern":
-        assert "IaceGasUnhealthy" in run.raised - run.problems.keys()
+        assert "IaceGasCritical" in run.raised - run.problems.keys()
         return
-    assert {trial["direction"] for trial in run.report["healing"] if trial["outcome"] == "kept"} == {"search"}
+    kept = {trial["direction"] for trial in run.report["healing"] if trial["outcome"] == "kept"}
+    assert kept - {"relax"} == {"search"}
+
+
+@pytest.mark.parametrize("fault", ["frequencies of nodes", "common frequency"])
+def test_a_collapse_gets_stronger_couplings(fault):
+    """Its KPIs swing too much to show what a small step does."""
+    with showing_only(ROUTE_KPIS):
+        run = run_case(Case(fault, "strong", "GOVERNING", 20, "run", 1), 400)
+    assert fmean(violation(snapshot.kpis) for snapshot in run.history.snapshots[-200:]) < 0.2
 
 
 def test_a_draining_supply_is_healed_by_alpha_alone():

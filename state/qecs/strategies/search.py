@@ -1,18 +1,23 @@
 """Lets the search heal a QECS cluster where its model ends."""
 
 from collections.abc import Mapping
+from dataclasses import replace
 
 from metrics.cluster_diagnosis import are_phases_unreliable
 from metrics.parameters import PARAMETER_BOUNDS, Parameters
 from state.governor_inputs import Assessed
 from state.healing import Change, HealingPolicy
-from state.healing.declarations import Role, Tunable
+from state.healing.declarations import Role, Target, Tunable
+from state.healing.strategies.search.moves import Permissions
 from state.healing.strategies.search.strategy import SearchStrategy
 from state.healing.strategy import Outlook, Plan, Situation
 from state.journal.records import ALPHA, DurableState
-from state.qecs.declarations import SUPPLY_KPI
+from state.qecs.declarations import SUPPLY_KPI, TUNABLE_KPIS
 from state.qecs.knowledge import ClusterKnowledge, modelled_environment
 
+SUPPLY_AIM_SHARE = 0.85
+COLLAPSE_VIOLATIONS = (0.4, 0.7)  # before a search, and during one, whose looks add to it
+LOCKING_COUPLINGS = {"lambda1": 0.5, "lambda2": 1.0}  # they hold the phases together in most environments
 SLOW_WAIT_MAX_S = 600.0  # if α must wait longer, the search has forgotten its look before it can use it
 
 
@@ -23,6 +28,8 @@ class ClusterSearch(SearchStrategy):
         super().__init__(cluster.policy)
         self._cluster = cluster
         self._is_for_supply = False  # ΔH has been outside its limit, and nothing calculates α
+        self._is_rescuing = False
+        self._may_rescue = True  # once for each problem
 
     def propose(self, situation: Situation) -> Plan | None:
         """The first step of a trial, unless the model knows all that could help."""
@@ -47,7 +54,26 @@ class ClusterSearch(SearchStrategy):
         if not self._is_on_trial:
             is_broken = self._is_for_supply or SUPPLY_KPI in tick.assessment.unhealthy()
             self._is_for_supply = is_broken and not self._cluster.supply.is_known
+        violation = self._policy.limits.violation({name: kpis[name] for name in TUNABLE_KPIS if name in kpis})
+        if kpis and not violation:
+            self._is_rescuing, self._may_rescue = False, True
+        elif violation > COLLAPSE_VIOLATIONS[self._is_on_trial] and self._may_rescue:
+            self._is_rescuing, self._may_rescue = True, False
         super().count(tick, kpis)
+
+    def _permissions(self, situation: Situation, *, may_look: bool, may_relax: bool) -> Permissions:
+        """In a collapse the KPIs swing too much for looks, so the couplings rise step by step until the phases lock."""
+        permissions = super()._permissions(situation, may_look=may_look, may_relax=may_relax)
+        if not (self._is_rescuing and may_look and self._search):
+            return permissions
+        present, space = situation.present, self._search.space
+        couplings = (axis for axis in permissions.axes if axis.name in LOCKING_COUPLINGS)
+        goals = ((axis, axis.clamped(max(LOCKING_COUPLINGS[axis.name], present[axis.name]))) for axis in couplings)
+        steps = {
+            axis.name: step for axis, goal in goals for step in space.approach(axis, present[axis.name], goal, [1.0])
+        }
+        self._is_rescuing = bool(steps)
+        return permissions._replace(rescue=present | steps if steps else None)
 
     def _may_take_back(self, situation: Situation) -> bool:
         """Whether the values are the search's own, or else so old that their model will not return soon."""
@@ -56,8 +82,11 @@ class ClusterSearch(SearchStrategy):
         is_old = changed_s is None or situation.now_s - changed_s >= self._policy.backoff_base_s
         return is_old or state.last_direction in self.directions
 
-    def _is_aim(self, name: str) -> bool:
-        return self._is_for_supply if name == SUPPLY_KPI else super()._is_aim(name)
+    def _aims(self) -> list[Target]:
+        """ΔH counts once it has left its limit. It seldom gets far from there, so the search aims well inside."""
+        slow = self._cluster.policy.limits.slow
+        supply = [replace(slow, limit=SUPPLY_AIM_SHARE * slow.limit)] if self._is_for_supply else []
+        return [*super()._aims(), *supply]
 
     def _searched(self, policy: HealingPolicy, present: Parameters) -> list[Tunable]:
         """α has lasting effects, so it needs a reason. ΔH alone is no reason to move the couplings."""

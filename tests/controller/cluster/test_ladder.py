@@ -143,7 +143,8 @@ def test_each_step_does_what_the_doctor_promises(site, governed, capsys, tmp_pat
     governed.until(lambda: not toy.isolated_until, 300)
     governed.ticks(100)
     toy.parameters.update(lambda1=0.3, lambda2=0.35)
-    wait_until_healed()
+    governed.ticks(120)  # the values that have healed it return before an alert is due
+    assert statistics.median(tick["kpis"]["gas"] for tick in list(toy.ticks)[-30:]) >= 0.95
     assert governed.kinds().count(EventKind.ISOLATION_INTENDED) == 1
 
     assert climb("audit") == PROMISES

@@ -116,7 +116,7 @@ def test_fruitless_experiments_stop_and_a_restart_does_not_renew_them():
     """The best setting is already set, so every look does harm. The alert says what IACE has tried."""
     governed = GovernedCluster(replace(EARLY, trouble=Trouble.ALREADY_BEST))
     exhausted = governed.until(E.HEALING_EXHAUSTED, 700)
-    assert "no value is proven better than 0.3;" in exhausted.data["reason"]
+    assert "lambda1 from 0.2 to 0.45" in exhausted.data["reason"]
     governed.restart()
     trials = governed.state.trials
     governed.tick(150)

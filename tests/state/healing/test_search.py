@@ -55,7 +55,7 @@ def test_it_finds_an_optimum_in_any_direction(changes):
     """The steps are small, and a lever without an effect ends as it was."""
     dynamics = replace(STRONGER, **changes)
     governed = governed_until(E.TRIAL_KEPT, dynamics, WITH_ALPHA if dynamics.weights[2] else POLICY)
-    if dynamics.weights[2]:  # a trial takes only one step of α
+    if not holds(governed):  # a trial ends whenever the search rests
         until(governed, E.TRIAL_KEPT)
     assert holds(governed)
     useless = ("lambda1", "lambda2") if dynamics.weights[2] else ("alpha",)
@@ -145,8 +145,7 @@ def test_it_heads_for_the_values_that_were_healthy():
     governed.server.parameters = governed.server.dynamics.optimum
     governed.tick(FAULT_TICK)
     governed.server.parameters = USUAL
-    step = until(governed, E.TRIAL_STARTED, 30)["to"]
-    assert step["lambda1"] * step["lambda2"] == pytest.approx(USUAL.lambda1 * USUAL.lambda2 / POLICY.step, rel=0.01)
+    assert until(governed, E.TRIAL_STARTED, 40)["to"] == Parameters(0.12, 0.12).as_dict()
 
 
 @pytest.mark.parametrize("changes", [{}, {"optimum": Parameters(alpha=0.4), "weights": (0.0, 0.0, 1.0)}])

@@ -17,7 +17,7 @@ from state.healing.strategies.search.objective import Comparison
 from state.journal.records import Receipt
 
 # Of the violation that the search has found, and of what it has gained. It may add a tenth; costs are estimates.
-BUDGET_SHARE = 0.09
+BUDGET_SHARE = 0.08
 # A violation is taken to last so much longer, or no first look could be paid for.
 ADVANCE_S, ADVANCE_BLOCKS = 120.0, 8.0
 LOOK_FEE = 0.05  # of the violation; a change of parameters has costs that no KPI shows
@@ -78,7 +78,7 @@ class Budget:
             block.end_s, block.end_s - block.start_s, evidence.blocks.present, evidence.base, tried.medians[:, 0]
         )
         # A fault may come and go, and just after a harmful look the model may take its effect for a new fault.
-        violation = float(min(harm(look.levels), harm(levels.T).mean())) if len(levels) else 0.0
+        violation = min(float(harm(look.levels)), float(harm(levels.T).mean())) if len(levels) else 0.0
         self._advance = violation * (ADVANCE_S + ADVANCE_BLOCKS * evidence.blocks.length_s)
         self._found += violation * look.seconds
         gain = look._replace(setting=evidence.objective.home).added(tried)

@@ -12,7 +12,16 @@ import numpy as np
 from metrics.parameters import Parameters
 from state.healing.declarations import Role
 from state.healing.strategies.search.blocks import BLOCK_S, Blocks
-from state.healing.strategies.search.moves import DOUBTFUL, LIKELY, SURE, Evidence, Move, Permissions, Reason
+from state.healing.strategies.search.moves import (
+    DOUBTFUL,
+    KNOWN_WAYS,
+    LIKELY,
+    SURE,
+    Evidence,
+    Move,
+    Permissions,
+    Reason,
+)
 from state.healing.strategies.search.objective import MARGIN, PRICE
 from state.healing.strategies.search.response_model import LOAD_MOVEMENT
 from state.healing.strategies.search.space import is_between, towards
@@ -37,7 +46,6 @@ class Incumbent:
         self.is_remedy = False
         self.first_set_s: dict[Parameters, float] = {}
         self._since_s = -math.inf
-        self._frozen_until_s = -math.inf
         self._latest_look: Parameters | None = None
         self._home_violation = 0.0  # as last measured with the owner's values,
         self._home_load = math.nan  # under this load
@@ -61,16 +69,15 @@ class Incumbent:
             self._latest_look = setting
         if reason is Reason.CHECK:
             self._checks.update(name for name in setting if setting[name] != self.setting[name])
-        elif reason is Reason.REMEDY:
+        elif reason in KNOWN_WAYS:
             self._confirmed.update(setting)
 
-    def move_to(self, setting: Parameters, now_s: float, frozen_s: float = 0.0) -> None:
-        """Move the base; for `frozen_s` it then moves only towards the owner's values."""
+    def move_to(self, setting: Parameters, now_s: float) -> None:
+        """Move the base."""
         self.setting = setting
         self.violation = 0.0
         self.is_remedy = False
         self._since_s = now_s
-        self._frozen_until_s = now_s + frozen_s
         self._latest_look = None
 
     def adopt(self, setting: Parameters, now_s: float, home: Parameters) -> None:
@@ -89,6 +96,10 @@ class Incumbent:
         """Whether a violation is so far below that of the base that no model is needed to see it."""
         return violation < CLEAR_SHARE * self.violation - MARGIN
 
+    def beats_home(self, violation: float) -> bool:
+        """Whether a violation is clearly below that with the owner's values."""
+        return violation < CLEAR_SHARE * self._home_violation - MARGIN
+
     def better(self, evidence: Evidence, permissions: Permissions) -> Parameters | None:
         """The best setting that is proven to be better than the base."""
         tried, blocks, home = evidence.tried, evidence.blocks, permissions.home
@@ -100,14 +111,17 @@ class Incumbent:
             is_shown = ~is_present | (violations < CLEAR_SHARE * violations[0])
             is_shown &= [self._has_shown(setting, evidence) for setting in settings]
             is_nearer = np.array([is_between(setting, self.setting, home) for setting in settings])
-            is_proven = (chances >= SURE) & (is_nearer | (is_shown & (tried.beats(home) >= SURE)))
+            is_proven = is_shown & (np.minimum(chances, tried.beats(home)) >= SURE)
+            is_proven |= is_nearer & (chances >= np.where(is_present, LIKELY, SURE))
         else:
             # What an older look has shown may no longer be true, and the limits hold as it is.
             is_proven = (chances >= LIKELY) & [setting == self._latest_look for setting in settings]
         is_proven &= tried.gains.mean(axis=0) > 0.0
         # Going back from values that have just ended an outage would only repeat it. A check follows.
         latest = blocks.since(blocks.stays[-1].start_s)[-2:]
-        if len(latest) > 1 and all(self.is_clear_gain(block.violation) for block in latest):
+        has_ended = len(latest) > 1 and all(self.is_clear_gain(block.violation) for block in latest)
+        has_held = blocks.now_s - max(blocks.broken_s, blocks.stays[-1].start_s) > blocks.lasting_s
+        if has_ended or (evidence.is_slow_look and self.violation and has_held):
             is_proven |= is_present
         ranked = (settings[index] for index in np.argsort(tried.objective.mean(axis=0)) if index and is_proven[index])
         own = (setting for setting in ranked if setting in self.first_set_s or setting == home)
@@ -153,7 +167,7 @@ class Incumbent:
     def _has_shown(self, setting: Parameters, evidence: Evidence) -> bool:
         """Whether the response to a look at a setting has arrived."""
         shown_s = self.first_set_s.get(setting, math.inf) + evidence.delay_s + evidence.blocks.length_s / 2.0
-        return evidence.block.end_s >= max(shown_s, self._frozen_until_s)
+        return evidence.block.end_s >= shown_s
 
     def _violation_left(self, evidence: Evidence) -> float:
         """The least violation of the latest blocks, if the base has acted in all of them; otherwise 0."""

@@ -17,10 +17,11 @@ from state.healing.strategies.search.budget import harm
 from state.healing.strategies.search.incumbent import Incumbent
 from state.healing.strategies.search.moves import DOUBTFUL, LIKELY, SURE, Evidence, Move, Permissions, Reason
 from state.healing.strategies.search.objective import MARGIN, PRICE
-from state.healing.strategies.search.response_model import SATURATED_LEVEL
+from state.healing.strategies.search.response_model import HORIZON_S, SATURATED_LEVEL
 from state.healing.strategies.search.space import STEP_SHARES, is_wrong_way, towards
 
-PAYBACK = 10.0  # a gain is taken to last so many times as long as the look for it
+PAYBACK = 6.0  # a gain is taken to last so many times as long as the look for it,
+SAVING_PAYBACK = 10.0  # and a saving so many, after a calm as long as a pause of healing
 WORTH_SHARE = 0.05  # of the objective, or at least of 0.5, that a look must be worth
 PATIENCE_LOOKS = 3.0  # fruitless ones for each parameter, which halve the payback and double that share
 LOOK_BLOCKS_MAX = 3
@@ -67,7 +68,11 @@ class Looks:
         before = evidence.blocks.history[-min(2, len(evidence.blocks.history))].violation
         is_falling = violation < min(before, incumbent.violation) - MARGIN / 5.0
         chance = dict(zip(tried.settings, tried.chances, strict=True)).get(evidence.blocks.present, 0.0)
-        return bool(is_falling and chance >= DOUBTFUL) or incumbent.is_clear_gain(violation)
+        is_slow = evidence.is_slow_look and evidence.blocks.stayed_s < HORIZON_S
+        is_harmless = violation < incumbent.violation + MARGIN
+        return (
+            bool(is_falling and chance >= DOUBTFUL) or incumbent.is_clear_gain(violation) or (is_slow and is_harmless)
+        )
 
     def healing(self, evidence: Evidence, permissions: Permissions, incumbent: Incumbent, credit: float) -> Move | None:
         """The look that is worth most for the broken limits and risks at most `credit`; it may be the present one."""
@@ -78,7 +83,7 @@ class Looks:
             return None
         candidates = [blocks.present] if blocks.stayed_s < LOOK_BLOCKS_MAX * blocks.length_s else []
         broken = [kpi for kpi, is_near in zip(self._targets, evidence.tried.outside(MARGIN), strict=True) if is_near]
-        is_saturated = evidence.tried.medians[:, 0].max() > SATURATED_LEVEL
+        is_saturated = bool(evidence.tried.medians[:, 0].max() > SATURATED_LEVEL)
         frontier = self._frontier(evidence, incumbent, is_saturated=is_saturated)
         unlikely: set[Parameters] = set()
         for axis in permissions.axes if blocks.present == base or not is_short else ():
@@ -87,7 +92,8 @@ class Looks:
             unlikely.update(step for step in steps if is_wrong_way(axis, base, step, broken))
         comparison = objective.compare(base, *filter(permissions.may_set, candidates))
         impatience = self.fruitless / (PATIENCE_LOOKS * len(objective.space.axes))
-        worth = objective.worth(comparison, 1.0 + (PAYBACK - 1.0) * 0.5**impatience)
+        payback = PAYBACK if permissions.needs_budget else PAYBACK**2  # a slow KPI's problem lasts
+        worth = objective.worth(comparison, 1.0 + (payback - 1.0) * 0.5**impatience)
         is_worthwhile = worth > WORTH_SHARE * (1.0 + impatience) * max(comparison.objective[:, 0].mean(), 0.5)
         is_worthwhile &= (comparison.chances >= LIKELY) | [setting not in unlikely for setting in comparison.settings]
         worth = np.where(is_worthwhile, worth, 0.0)
@@ -104,17 +110,29 @@ class Looks:
         quiet_s = now_s - max(evidence.blocks.broken_s, self._cheaper_look_s)
         if quiet_s < QUIET_S:
             return None
-        candidates = [permissions.home]
+        candidates = [] if any(axis.prefer for axis in permissions.axes) else [permissions.home]
         for axis in objective.space.axes:
-            value, goal, shares = base[axis.name], permissions.home[axis.name], STEP_SHARES[:]
+            value, goal, shares = base[axis.name], permissions.home[axis.name], STEP_SHARES
             if axis.prefer and axis in permissions.axes:
                 goal, shares = self._cheapest(axis, value, now_s), STEP_SHARES[:2]
             candidates += [base | {axis.name: step} for step in objective.space.approach(axis, value, goal, shares)]
         comparison = objective.compare(base, *filter(permissions.may_set, candidates))
-        payback = PAYBACK * quiet_s / self._policy.backoff_s(self.failed_savings + 1)
+        payback = SAVING_PAYBACK * quiet_s / self._policy.backoff_s(self.failed_savings + 1)
         gains = comparison.gains
         worth = payback * gains.clip(0.0).mean(axis=0) + gains.clip(max=0.0).mean(axis=0)
         return Move(comparison.settings[int(worth.argmax())], Reason.CHEAPER) if worth.max() > PRICE / 2.5 else None
+
+    @staticmethod
+    def more_room(evidence: Evidence) -> Move | None:
+        """A step that gives back some of what was saved, if a wider margin is now worth its price. It needs no look."""
+        objective, base, home = evidence.objective, evidence.base, evidence.objective.home
+        saved = [axis for axis in objective.space.axes if (base[axis.name] - home[axis.name]) * axis.prefer > 0]
+        steps = [base | {axis.name: towards(axis, base[axis.name], home[axis.name], 0.5)} for axis in saved]
+        if not steps or evidence.blocks.stayed_s < evidence.delay_s + evidence.blocks.length_s:
+            return None
+        comparison = objective.compare(base, *steps)
+        gains = comparison.gains.mean(axis=0)
+        return Move(comparison.settings[int(gains.argmax())], Reason.ROOM) if gains.max() > PRICE else None
 
     def _cheapest(self, axis: Tunable, value: float, now_s: float) -> float:
         """How far a parameter may go from `value` in its preferred direction."""
@@ -125,10 +143,10 @@ class Looks:
 
     @staticmethod
     def _frontier(evidence: Evidence, incumbent: Incumbent, *, is_saturated: bool) -> list[Parameters]:
-        """The settings beyond which a look may go: their response has come, and they did no harm or hit a plateau."""
+        """The settings beyond which a look may go: their response has come, and they have helped or hit a plateau."""
         tried, until_s = evidence.tried, evidence.block.end_s - evidence.delay_s
         return [
             setting
             for setting, chance in zip(tried.settings, tried.beats(evidence.base), strict=True)
-            if incumbent.first_set_s.get(setting, math.inf) < until_s and (is_saturated or chance >= 1.0 - DOUBTFUL)
+            if incumbent.first_set_s.get(setting, math.inf) < until_s and (is_saturated or chance >= DOUBTFUL)
         ]

@@ -28,8 +28,8 @@ def _observation(search: Search, objective: Objective, axis: Tunable) -> str:
     is_worse = (levels > levels[:, :1]).mean(axis=0) >= LIKELY
     for index in is_better.nonzero()[0]:
         if len(broken := ((medians[:, 0] <= 0.0) & (medians[:, index] > 0.0)).nonzero()[0]):
-            setting = comparison.settings[index]
-            return f"{name} = {setting[name]:g} would help {label}, but break the limit of {_label(search, broken[0])}"
+            value, other = comparison.settings[index][name], _label(search, int(broken[0]))
+            return f"{name} = {value:g} would help {label}, but break the limit of {other}"
     tried = f"{name} from {values[0]:g} to {values[-1]:g}"
     if abs(medians[kpi] - medians[kpi, 0]).max() < MARGIN / 3.0:
         return f"{tried} has hardly moved {label}"

@@ -3,7 +3,8 @@
 from collections.abc import Iterable, Sequence
 
 from metrics.parameters import Parameters
-from state.healing.declarations import Tunable
+from state.healing.declarations import Role, Tunable
+from state.healing.strategies.search.space import towards
 from state.journal.records import RemediesByKpi
 
 
@@ -12,17 +13,19 @@ class Remedies:
 
     Attributes:
         by_kpi: as the journal keeps them.
+        last_healthy: the latest setting that has held all limits for a while, until it has been tried again.
     """
 
     def __init__(self) -> None:
         self.by_kpi: RemediesByKpi = {}
+        self.last_healthy: Parameters | None = None
         self._is_used = False  # since the limits last held
 
     def learn(self, kpis: Iterable[str], setting: Parameters, home: Parameters) -> None:
         """Remember that a setting has helped these KPIs, where the owner had the values of `home`."""
         changes = {name: [home[name], value] for name, value in setting.items() if value != home[name]}
         self.by_kpi = self.by_kpi | dict.fromkeys(kpis, changes)
-        self._is_used = True
+        self.note_use()
 
     def healed_by(self, setting: Parameters) -> list[str]:
         """The KPIs whose remedy this setting is."""
@@ -52,9 +55,22 @@ class Remedies:
             setting |= {name: healed for name, (usual, healed) in changes.items() if home.get(name) == usual}
         return None if setting == present else setting
 
+    def way_back(self, present: Parameters, axes: Iterable[Tunable]) -> Parameters | None:
+        """The values with which the limits last held, if they have been changed since; a slow one moves by a step."""
+        healthy = self.last_healthy or present
+        values = {
+            axis.name: towards(axis, present[axis.name], axis.clamped(healthy[axis.name]), axis.steps_max)
+            if axis.role is Role.SLOW
+            else axis.clamped(healthy[axis.name])
+            for axis in axes
+            if healthy.get(axis.name, present[axis.name]) != present[axis.name]
+        }
+        return present | values if values else None
+
     def note_use(self) -> None:
-        """Note that a remedy was set."""
+        """Note that the broken limits have had their remedy."""
         self._is_used = True
+        self.last_healthy = None
 
     def rearm(self) -> None:
         """Let the next broken limit have its remedy."""

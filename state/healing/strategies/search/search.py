@@ -23,7 +23,16 @@ from state.healing.strategies.search.blocks import BLOCK_S, Blocks
 from state.healing.strategies.search.budget import Budget
 from state.healing.strategies.search.incumbent import Incumbent
 from state.healing.strategies.search.looks import LOOK_BLOCKS_MAX, QUIET_S, Looks
-from state.healing.strategies.search.moves import LIKELY, SURE, Evidence, Move, Permissions, Reason
+from state.healing.strategies.search.moves import (
+    KNOWN_WAYS,
+    LIKELY,
+    RETREATS,
+    SURE,
+    Evidence,
+    Move,
+    Permissions,
+    Reason,
+)
 from state.healing.strategies.search.objective import MARGIN, Objective
 from state.healing.strategies.search.remedies import Remedies
 from state.healing.strategies.search.response_model import ResponseModel
@@ -41,13 +50,15 @@ class Search:
         is_settled: whether it has rested at the base for long enough to end a trial.
     """
 
-    def __init__(self, policy: HealingPolicy, targets: Sequence[Target], setting: Parameters) -> None:
+    def __init__(
+        self, policy: HealingPolicy, targets: Sequence[Target], setting: Parameters, remedies: Remedies
+    ) -> None:
         self.targets = targets
         self.space = SearchSpace(policy, setting)
         self.blocks = Blocks(targets)
         self.incumbent = Incumbent(setting)
         self.looks = Looks(policy, targets)
-        self.remedies = Remedies()
+        self.remedies = remedies
         self.budget = Budget()
         self.evidence: Evidence | None = None
         self.known_delay_s: float | None = None
@@ -85,6 +96,8 @@ class Search:
         self._is_due = True
         if not block.violation:
             self.remedies.rearm()
+        if setting == self.base and min(now_s - self.blocks.broken_s, self.blocks.stayed_s) > self.blocks.lasting_s:
+            self.remedies.last_healthy = setting
         if self._model is not None and now_s - self._needed_s > IDLE_S + self.blocks.length_s:
             self._model = self.evidence = None
             self.budget = Budget()
@@ -111,17 +124,16 @@ class Search:
         self.budget.steps += 1
         self.incumbent.note_step(setting, now_s, reason)
         self.looks.note_step(reason, now_s)
-        frozen_s = 0.0
-        if reason is Reason.REMEDY:
+        if reason in KNOWN_WAYS:
             self.remedies.note_use()
         elif reason in (Reason.WORSE, Reason.NOT_HELPING):
             self.remedies.forget(self.broken)
-        if reason is Reason.WORSE and self._model and self.evidence:
+        if reason is Reason.WORSE and self._model:
             self._model.doubt_effects(self.base)
-            frozen_s = self.evidence.delay_s + self.blocks.length_s  # until the owner's values have been measured
-        if reason in (Reason.REMEDY, Reason.WORSE, Reason.NOT_HELPING):
-            self.incumbent.move_to(setting, now_s, frozen_s)
-            self.incumbent.is_remedy = reason is Reason.REMEDY
+            self.incumbent.first_set_s.clear()  # so each setting needs a new look before it can be the base again
+        if reason in (*KNOWN_WAYS, *RETREATS):
+            self.incumbent.move_to(setting, now_s)
+            self.incumbent.is_remedy = reason in KNOWN_WAYS
             self.looks.fruitless = 0
 
     def note_alteration(self, requested: Parameters, shown: Parameters) -> None:
@@ -147,9 +159,8 @@ class Search:
         self.incumbent.count(blocks, home)
         if self.broken:
             self.looks.note_breach(self.space.axes, blocks, home)
-        remedy = self.remedies.recall(self.broken, blocks.present, home, self.space.axes) if is_at_base else None
-        if remedy is not None and permissions.may_set(remedy):
-            return Move(remedy, Reason.REMEDY)
+        if move := self._known_way(permissions):
+            return move
         may_save = permissions.may_relax and any(axis.prefer for axis in permissions.axes)
         if blocks.is_broken or may_save or not (is_at_base and self.base == home):
             self._needed_s = blocks.now_s
@@ -165,6 +176,18 @@ class Search:
         elif is_doubtful and (move := self.incumbent.without_doubtful(evidence, permissions)):
             return move
         return self._step_from_base(evidence, permissions)
+
+    def _known_way(self, permissions: Permissions) -> Move | None:
+        """Values that have healed the broken limits before, or held them lately, or that the kind of system knows."""
+        blocks, moves = self.blocks, []
+        if blocks.present == self.base:
+            moves.append(
+                (self.remedies.recall(self.broken, self.base, permissions.home, self.space.axes), Reason.REMEDY)
+            )
+            if blocks.is_broken and permissions.may_look:
+                moves.append((self.remedies.way_back(self.base, permissions.axes), Reason.REMEDY))
+        moves.append((permissions.rescue, Reason.RESCUE))
+        return next((Move(setting, why) for setting, why in moves if setting and permissions.may_set(setting)), None)
 
     def _take_stock(self, home: Parameters) -> Evidence:
         """Draw from the model, and update the delay and the budget."""
@@ -210,8 +233,11 @@ class Search:
         # Values of the search get a margin. The owner's are left alone while they hold the limits.
         is_home = self.base == permissions.home
         is_troubled = (blocks.is_broken and tried.outside().any()) if is_home else tried.outside(MARGIN / 2.0).any()
+        if not is_looking and (room := self.looks.more_room(evidence)):
+            return room
         may_look = is_troubled and permissions.may_look
-        if may_look and (look := self.looks.healing(evidence, permissions, self.incumbent, self.budget.credit)):
+        credit = self.budget.credit if permissions.needs_budget else math.inf
+        if may_look and (look := self.looks.healing(evidence, permissions, self.incumbent, credit)):
             return look
         if is_looking:
             may_stay = not (is_troubled or self.broken) and blocks.stayed_s < LOOK_BLOCKS_MAX * BLOCK_S

@@ -10,7 +10,7 @@ from metrics.parameters import Parameters
 from state.healing import HealingPolicy
 from state.healing.declarations import RANGE_STEPS_MIN, STEP_FACTOR, Role, Target, Tunable
 
-STEP_SHARES = (0.125, 0.25, 0.5, 1.0)  # of a parameter's largest step
+STEP_SHARES: tuple[float, ...] = (0.125, 0.25, 0.5, 1.0)  # of a parameter's largest step
 
 
 class SearchSpace:

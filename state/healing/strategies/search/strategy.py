@@ -9,7 +9,7 @@ import numpy as np
 from metrics.parameters import Parameters
 from state.governor_inputs import Assessed
 from state.healing import Change, HealingPolicy
-from state.healing.declarations import Role, Tunable
+from state.healing.declarations import Role, Target, Tunable
 from state.healing.silence import Bounds
 from state.healing.strategies.restore import usual_values
 from state.healing.strategies.search.budget import Budget
@@ -17,6 +17,7 @@ from state.healing.strategies.search.looks import QUIET_S
 from state.healing.strategies.search.moves import LIKELY, SURE, Permissions, Reason
 from state.healing.strategies.search.objective import Objective
 from state.healing.strategies.search.observations import observations
+from state.healing.strategies.search.remedies import Remedies
 from state.healing.strategies.search.search import Search
 from state.healing.strategies.search.space import SearchSpace
 from state.healing.strategy import Need, Outlook, Plan, Situation, Step, Strategy
@@ -42,6 +43,7 @@ class SearchStrategy(Strategy):
     def __init__(self, policy: HealingPolicy) -> None:
         self._policy = policy
         self._search: Search | None = None
+        self._remedies = Remedies()
         self._is_informed = False  # whether the search has what the journal remembers
         self._is_on_trial = False  # whether a trial of the search is open
         self._refused: set[Parameters] = set()
@@ -56,15 +58,15 @@ class SearchStrategy(Strategy):
         self._now_s = now_s
         if setting is None:
             return
-        targets = [target for name, target in self._policy.limits.judged.items() if name in kpis and self._is_aim(name)]
+        targets = [target for target in self._aims() if target.name in kpis]
         search = self._search
         if search is None or search.base.keys() != setting.keys() or (targets and targets != search.targets):
-            self._search = search = Search(self._policy, targets, setting) if targets else None
+            self._search = search = Search(self._policy, targets, setting, self._remedies) if targets else None
             self._is_informed = False
         if search is None or not search.space.axes:
             return
         if not self._is_on_trial and search.blocks.stays and setting != search.blocks.present:
-            search.remedies.rearm()  # a restart may have brought the owner's values back
+            self._remedies.rearm()  # a restart may have brought the owner's values back
             search.rest_at(setting)
         search.count(now_s, setting, kpis if targets else {}, tick.published.get(self._policy.load, math.nan))
 
@@ -132,13 +134,14 @@ class SearchStrategy(Strategy):
         return self._search is not None and self._search.is_settled
 
     def is_rollback_worse(self, trial: OpenTrial) -> bool:
-        """Whether the latest step is the search's base, and that is proven or nearer to the owner's values."""
+        """Whether the latest step clearly does better, or is a base that is proven or nearer to the owner's values."""
         search = self._search
-        if search is None or search.base != trial.proposed or search.base == trial.previous:
+        if search is None or not search.blocks.history or search.base == trial.previous:
             return False
-        return self._is_retreat(trial) or (
-            search.incumbent.is_confirmed(trial.previous) and self._chance_of_gain(trial) >= LIKELY
-        )
+        if search.incumbent.beats_home(search.blocks.history[-1].violation):
+            return True
+        is_proven = search.incumbent.is_confirmed(trial.previous) and self._chance_of_gain(trial) >= LIKELY
+        return search.base == trial.proposed and (is_proven or self._is_retreat(trial))
 
     def figures_without(self, trial: OpenTrial, measured: Figures) -> dict[str, float] | None:
         """The figures that the model gives for the earlier values; a remedy is compared with the time before it."""
@@ -172,7 +175,7 @@ class SearchStrategy(Strategy):
         search = self._search
         if search is None or trial.last_shown is None or not self._is_informed:
             return {}
-        found = {"delay_ticks": self.delay_ticks, "remedies": search.remedies.by_kpi or None}
+        found = {"delay_ticks": self.delay_ticks, "remedies": self._remedies.by_kpi or None}
         if trial.journaled.direction == RELAX:
             return found
         return found | {"debt": round(search.budget.debt, 3), "receipt": search.budget.receipt()}
@@ -204,7 +207,7 @@ class SearchStrategy(Strategy):
             search.note_alteration(Parameters.of(trial.requested), Parameters.of(data["shown"]))
         elif event.kind is EventKind.ROLLBACK_INTENDED:
             if trial.fault is RollbackFault.NEITHER:
-                search.remedies.rearm()
+                self._remedies.rearm()
             elif search.base != trial.previous:
                 self._refused.add(search.base)
 
@@ -221,16 +224,16 @@ class SearchStrategy(Strategy):
         if move is None:
             return None
         if not search.broken:
-            reason = move.reason if move.reason is Reason.CHEAPER else "a KPI is close to its limit"
-            return Plan(Change(RELAX, move.setting, reason), Need())
+            why = Reason.ROOM if move.reason in (Reason.LOOK, Reason.BASE) else move.reason
+            return Plan(Change(RELAX, move.setting, why), Need())
         reason = f"{self._policy.limits.labels(search.broken)} outside limits"
-        if move.reason in (Reason.REMEDY, Reason.NOT_HELPING):
+        if move.reason not in (Reason.LOOK, Reason.BASE):
             reason += f", and {move.reason}"
         return Plan(Change(SEARCH, move.setting, reason), situation.need or Need(search.broken))
 
-    def _is_aim(self, name: str) -> bool:
-        """Whether the search holds a KPI within its limit."""
-        return name in self._policy.limits.targets
+    def _aims(self) -> list[Target]:
+        """The KPIs that the search holds within their limits."""
+        return list(self._policy.limits.targets.values())
 
     def _searched(self, policy: HealingPolicy, present: Parameters) -> list[Tunable]:
         """The parameters that the search may move."""
@@ -240,7 +243,7 @@ class SearchStrategy(Strategy):
         """The search, with what the journal remembers of earlier ones."""
         search, record = self._search, state.healing
         if search is not None and record is not None and not self._is_informed:
-            search.remedies.by_kpi = record.remedies or {}
+            self._remedies.by_kpi = record.remedies or {}
             search.budget = Budget(record.debt)
             search.known_delay_s = None if record.delay_ticks is None else record.delay_ticks * self._tick_s
         self._is_informed = True
@@ -265,7 +268,9 @@ class SearchStrategy(Strategy):
         start = present if trial is None else present | trial.previous
         home = start | self._usual_values(state, start)
         axes = self._searched(policy, start)
-        return Permissions(home, axes, partial(self._may_set, situation, start, home, axes), may_look, may_relax)
+        needs_budget = not policy.limits.is_only_slow(self._search.broken if self._search else ())
+        may_set = partial(self._may_set, situation, start, home, axes)
+        return Permissions(home, axes, may_set, may_look, may_relax, needs_budget)
 
     def _usual_values(self, state: DurableState, parameters: Parameters) -> dict[str, float]:
         """The owner's values, to which the search may return."""
