@@ -248,8 +248,11 @@ def test_proven_values_return_at_once_after_each_restart_of_the_program():
 
 def test_a_gain_does_not_buy_a_breach_of_a_limit_of_zero():
     """Rule 4: neither the search nor a person's values get past it, however much they gain."""
-    stage = healed(needed=400.0, refuses_above=16.0)
+    stage = healed(needed=25.0, refuses_above=16.0)
     assert 10 < stage.program.values["workers"] <= 16
+    stage.program.needed = 400.0
+    stage.tick(900)
+    assert all(event.data["measured"]["refused"] == 0.0 for event in stage.of(E.TRIAL_KEPT))
     proposal = submitted(stage, workers=17.0)
     assert proposal.status is ProposalStatus.ROLLED_BACK
     assert "refused outside a limit that held" in proposal.reason

@@ -17,7 +17,7 @@ from state.healing.strategies.search.objective import Comparison
 from state.journal.records import Receipt
 
 # Of the violation that the search has found, and of what it has gained. It may add a tenth; costs are estimates.
-BUDGET_SHARE = 0.08
+BUDGET_SHARE = 0.07
 # A violation is taken to last so much longer, or no first look could be paid for.
 ADVANCE_S, ADVANCE_BLOCKS = 120.0, 8.0
 LOOK_FEE = 0.05  # of the violation; a change of parameters has costs that no KPI shows
@@ -100,8 +100,8 @@ class Budget:
 
     @property
     def credit(self) -> float:
-        """What further looks may add."""
-        return float(BUDGET_SHARE * self._advance - self._debt - self._open_cost[MEAN])
+        """What further looks may add. Those whose response may still come count with more than their mean."""
+        return float(BUDGET_SHARE * self._advance - self._debt - self._open_cost[[MEAN, HIGH]].mean())
 
     def receipt(self) -> Receipt:
         """The account, in shares of the violation that the owner's values would have had."""

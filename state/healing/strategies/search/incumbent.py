@@ -9,9 +9,10 @@ from collections import Counter
 
 import numpy as np
 
+from metrics.observation import Bools
 from metrics.parameters import Parameters
 from state.healing.declarations import Role
-from state.healing.strategies.search.blocks import BLOCK_S, Blocks
+from state.healing.strategies.search.blocks import ALARM_LEVEL, BLOCK_S, Blocks
 from state.healing.strategies.search.moves import (
     DOUBTFUL,
     KNOWN_WAYS,
@@ -45,6 +46,7 @@ class Incumbent:
         self.violation = 0.0
         self.is_remedy = False
         self.first_set_s: dict[Parameters, float] = {}
+        self._holding: Bools = np.zeros(1, bool)  # the KPIs within their limits in that block
         self._since_s = -math.inf
         self._latest_look: Parameters | None = None
         self._home_violation = 0.0  # as last measured with the owner's values,
@@ -57,6 +59,9 @@ class Incumbent:
         block = blocks.history[-1]
         if blocks.present == self.setting:
             self.violation = block.violation
+            self._holding = block.levels <= 0.0
+        elif (self._holding & (block.levels > ALARM_LEVEL)).any():
+            self.first_set_s.pop(blocks.present, None)  # whatever the model makes of it, it cannot become the base
         if blocks.present == self.setting == home:
             since_s = max(blocks.held_s, block.end_s - 3.0 * BLOCK_S)
             self._home_violation = max(block.violation, blocks.violation_since(since_s))

@@ -70,9 +70,7 @@ class Looks:
         chance = dict(zip(tried.settings, tried.chances, strict=True)).get(evidence.blocks.present, 0.0)
         is_slow = evidence.is_slow_look and evidence.blocks.stayed_s < HORIZON_S
         is_harmless = violation < incumbent.violation + MARGIN
-        return (
-            bool(is_falling and chance >= DOUBTFUL) or incumbent.is_clear_gain(violation) or (is_slow and is_harmless)
-        )
+        return bool(is_falling and chance >= LIKELY) or incumbent.is_clear_gain(violation) or (is_slow and is_harmless)
 
     def healing(self, evidence: Evidence, permissions: Permissions, incumbent: Incumbent, credit: float) -> Move | None:
         """The look that is worth most for the broken limits and risks at most `credit`; it may be the present one."""
