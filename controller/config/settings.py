@@ -412,17 +412,19 @@ class HealingSettings(Section):
     the supply back to its start. A supply that runs away is corrected in any case. Not set: yes on `embedded`,
     no elsewhere."""
     step: float = _number(1.5, "1", gt=1, le=4)
-    """Largest factor by which a coupling changes at a time, in a cluster that IACE has no model of. The steps of your
-    own parameters grow with it, and double after a search whose steps were lost in the noise."""
+    """Largest factor by which the search moves a coupling beyond the values that it has had. The steps of your own
+    parameters grow with it, and may be twice as large once one has helped, or far outside a limit."""
     trigger_ticks: int = _number(10, "ticks", ge=1)
     """A trial starts if a KPI is outside its limit in more than half of these ticks and the environment explains it.
     If the cluster is about to collapse, one tick is enough."""
     baseline_ticks: int = _number(10, "ticks", ge=1)
     """Window before a trial that serves as its baseline, and is compared with it if IACE has no better estimate."""
     settle_ticks: int = _number(10, "ticks", ge=1)
-    """Ticks between applying and measuring, in which the transient passes."""
+    """Ticks between applying and measuring, in which the transient passes. The search allows for a delay of up to
+    180 s, and for proportionally more if you raise this."""
     measure_ticks: int = _number(40, "ticks", ge=2)
-    """Ticks over which the last step of a trial is measured, and again if the result is unclear."""
+    """Ticks over which the last step of a trial is measured, and again if the result is unclear. The search
+    decides that itself."""
     level: float = _number(0.05, "1", gt=0, le=0.4)
     """Significance level: probability that noise is mistaken for the effect of a trial."""
     holdoff_s: float = _number(60.0, "s", ge=0)

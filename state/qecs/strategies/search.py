@@ -9,6 +9,7 @@ from state.governor_inputs import Assessed
 from state.healing import Change, HealingPolicy
 from state.healing.declarations import Role, Target, Tunable
 from state.healing.strategies.search.moves import Permissions
+from state.healing.strategies.search.space import SearchSpace
 from state.healing.strategies.search.strategy import SearchStrategy
 from state.healing.strategy import Outlook, Plan, Situation
 from state.journal.records import ALPHA, DurableState
@@ -46,8 +47,13 @@ class ClusterSearch(SearchStrategy):
         return self._plan(situation, may_look=bool(cluster.policy.limits.broken(situation.assessment)), may_relax=False)
 
     def suggest(self, outlook: Outlook) -> Change | None:
-        """The first step of a new search, where the model knows nothing."""
-        return super().suggest(outlook) if modelled_environment(outlook) is None else None
+        """The first step of a new search, where the model knows nothing. Stronger couplings help most often."""
+        change = super().suggest(outlook) if modelled_environment(outlook) is None else None
+        if change is None or outlook.attempts:
+            return change
+        stronger = self._stronger_couplings(self._policy.with_approval(), outlook.present)
+        is_allowed = stronger is not None and outlook.bounds.including(outlook.present).allow(stronger)
+        return replace(change, parameters=stronger) if stronger and is_allowed else change
 
     def count(self, tick: Assessed, kpis: Mapping[str, float]) -> None:
         """Add one tick. Only between trials, ΔH becomes an aim of the search or stops being one."""
@@ -64,16 +70,21 @@ class ClusterSearch(SearchStrategy):
     def _permissions(self, situation: Situation, *, may_look: bool, may_relax: bool) -> Permissions:
         """In a collapse the KPIs swing too much for looks, so the couplings rise step by step until the phases lock."""
         permissions = super()._permissions(situation, may_look=may_look, may_relax=may_relax)
-        if not (self._is_rescuing and may_look and self._search):
+        if not (self._is_rescuing and may_look):
             return permissions
-        present, space = situation.present, self._search.space
-        couplings = (axis for axis in permissions.axes if axis.name in LOCKING_COUPLINGS)
-        goals = ((axis, axis.clamped(max(LOCKING_COUPLINGS[axis.name], present[axis.name]))) for axis in couplings)
-        steps = {
-            axis.name: step for axis, goal in goals for step in space.approach(axis, present[axis.name], goal, [1.0])
-        }
-        self._is_rescuing = bool(steps)
-        return permissions._replace(rescue=present | steps if steps else None)
+        rescue = self._stronger_couplings(self._policy, situation.present)
+        self._is_rescuing = rescue is not None
+        return permissions._replace(rescue=rescue)
+
+    @staticmethod
+    def _stronger_couplings(policy: HealingPolicy, present: Parameters) -> Parameters | None:
+        """A step up towards `LOCKING_COUPLINGS`; None if no coupling that may move is below its value there."""
+        space, steps = SearchSpace(policy, present), {}
+        for axis in policy.movable(present):
+            value = present[axis.name]
+            if (goal := axis.clamped(LOCKING_COUPLINGS.get(axis.name, value))) > value:
+                [steps[axis.name]] = space.approach(axis, value, goal, [1.0])
+        return present | steps if steps else None
 
     def _may_take_back(self, situation: Situation) -> bool:
         """Whether the values are the search's own, or else so old that their model will not return soon."""

@@ -50,10 +50,10 @@ class Hypotheses(NamedTuple):
     log_prior: Floats
 
     @classmethod
-    def of(cls, block_s: float, kpis: int, expected_delays_s: Collection[float]) -> Self:
+    def of(cls, block_s: float, kpis: int, delay_max_s: float, expected_delays_s: Collection[float]) -> Self:
         """All combinations; `expected_delays_s` are those that the owner or an earlier search has given."""
         stride = 1 if kpis <= FINE_KPIS_MAX else 2
-        longest_s = max([DELAY_MAX_S, *expected_delays_s])
+        longest_s = max([delay_max_s, *expected_delays_s])
         spacing_s = max(stride * BLOCK_S, min(block_s, DELAY_MAX_S) / 2.0) * longest_s / DELAY_MAX_S
         delays_s = np.unique([min(block_s, spacing_s) / 2.0, *np.arange(0.0, longest_s + 1.0, spacing_s)])
         is_prompt = delays_s <= PROMPT_S

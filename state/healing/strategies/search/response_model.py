@@ -88,7 +88,7 @@ class ResponseModel:
             known_s for known_s in (delay_s, *(axis.responds_in_s for axis in space.axes)) if known_s is not None
         }
         latest = list(blocks.history)[-LEARNED_BLOCKS:]
-        hypotheses = Hypotheses.of(blocks.length_s, len(targets), delays_s)
+        hypotheses = Hypotheses.of(blocks.length_s, len(targets), space.delay_max_s, delays_s)
         model = cls(space, blocks, hypotheses, HINTED_SLOPE * slopes, latest[0])
         for block in latest:
             model.update(block, anchor)

@@ -9,6 +9,7 @@ from metrics.observation import Floats
 from metrics.parameters import Parameters
 from state.healing import HealingPolicy
 from state.healing.declarations import RANGE_STEPS_MIN, STEP_FACTOR, Role, Target, Tunable
+from state.healing.strategies.search.hypotheses import DELAY_MAX_S
 
 STEP_SHARES: tuple[float, ...] = (0.125, 0.25, 0.5, 1.0)  # of a parameter's largest step
 
@@ -18,6 +19,7 @@ class SearchSpace:
 
     def __init__(self, policy: HealingPolicy, setting: Parameters) -> None:
         self._policy = policy
+        self.delay_max_s = DELAY_MAX_S * max(1.0, policy.settle_ticks / HealingPolicy().settle_ticks)
         self.axes = [axis for axis in policy.parameters if axis.role is not Role.STEERED and axis.name in setting]
         # A value far outside its range is a person's, and would only spoil the model's numbers.
         ends = np.array([[axis.position(axis.low), axis.position(axis.high)] for axis in self.axes]).reshape(-1, 2)
