@@ -6,8 +6,13 @@ from dataclasses import replace
 
 import pytest
 
+from metrics.kpi import Limit, Side
 from metrics.parameters import Parameters
 from state.governor_inputs import WindowClosing
+from state.healing.declarations import Target
+from state.healing.strategies.search.moves import Permissions
+from state.healing.strategies.search.remedies import Remedies
+from state.healing.strategies.search.search import Search
 from state.healing.strategies.search.space import SearchSpace
 from state.machine.event import EventKind as E
 from state.qecs.declarations import ClusterPolicy
@@ -193,3 +198,17 @@ def test_a_supply_problem_gets_alpha_at_its_pace():
     governed.tick(int(POLICY.slow_every_s) - 60)
     assert set(governed.parameters) == {USUAL, USUAL | {"alpha": 0.5}}
     assert server.parameters == USUAL | {"alpha": 0.5}
+
+
+def test_a_trial_can_be_judged_between_a_block_and_the_next_decision():
+    """The model has then taken in a setting that the latest decision did not know, as when a trial is interrupted."""
+    stronger = USUAL | {"lambda1": 0.4}
+    search = Search(POLICY, [Target.declared("wait_ms", Limit(Side.AT_MOST, 100.0))], USUAL, Remedies())
+    for second in range(60):
+        search.count(second, USUAL, {"wait_ms": 200.0}, math.nan)
+    axes = search.space.axes
+    search.next_move(Permissions(USUAL, axes, lambda _: True, may_look=True, may_relax=False, needs_budget=True))
+    for second in range(60, 90):
+        search.count(second, stronger, {"wait_ms": 150.0}, math.nan)
+    [[median]] = search.evidence.objective.compare(USUAL).medians
+    assert search.targets[0].value(median) == pytest.approx(200.0, rel=0.05)

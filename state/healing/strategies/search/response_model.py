@@ -139,15 +139,16 @@ class ResponseModel:
         drawn = Hypotheses(*(values[np.tile(rows, 2)] for values in self._hypotheses))
         drift = np.hypot(drawn.drift, 2.0 * drawn.bend) * math.sqrt(HORIZON_S / 2.0 / BLOCK_S)
         movement = np.hypot(drift, LOAD_MOVEMENT * states[..., LOAD])
-        return Posterior(self, states, drawn, movement * self._random.standard_normal(movement.shape))
+        own_movement = movement * self._random.standard_normal(movement.shape)
+        return Posterior(self, self._positions.copy(), states, drawn, own_movement)
 
-    def forecast(self, states: Floats, drawn: Hypotheses, settings: Sequence[Parameters]) -> Floats:
+    def forecast(self, posterior: Posterior, settings: Sequence[Parameters]) -> Floats:
         """float64[K, N, C], the level that each of these settings would give in each drawn state."""
-        positions = self._space.positions(settings)
-        weights, unexplained = self._kernel.interpolation(self._positions, positions)
+        states, drawn, positions = posterior.states, posterior.drawn, self._space.positions(settings)
+        weights, unexplained = self._kernel.interpolation(posterior.tried, positions)
         half = self._random.standard_normal((len(states), DRAWS // 2, len(settings))) * np.sqrt(unexplained)
         novelty = np.concatenate([half, -half], axis=1)
-        settled = (states[..., EFFECTS] - self._expected(self._positions)[:, None]) @ weights
+        settled = (states[..., EFFECTS] - self._expected(posterior.tried)[:, None]) @ weights
         settled += self._expected(positions)[:, None] + novelty * drawn.effect[..., None]
         settled += (states[..., OFFSET] + states[..., LOAD] * self._load)[..., None]
         level, lag_s = states[..., LEVEL, None], drawn.lag_s[..., None]
@@ -252,13 +253,14 @@ class Posterior(NamedTuple):
     """Equally likely states of the model."""
 
     model: ResponseModel
+    tried: Floats  # float64[S, D], the positions of the effects in `states`; the model may have taken in more since
     states: Floats  # float64[K, N, state]
     drawn: Hypotheses  # float64[K, N] each
     own_movement: Floats  # float64[K, N], by which a level may soon move whatever the setting is
 
     def levels(self, settings: Sequence[Parameters]) -> Floats:
         """float64[K, N, C], the level that each of these settings would give."""
-        return self.model.forecast(self.states, self.drawn, settings)
+        return self.model.forecast(self, settings)
 
     def delays_s(self, kpi: int, quantiles: Sequence[float]) -> list[float]:
         """Quantiles of the time before a step begins to show in a KPI."""
