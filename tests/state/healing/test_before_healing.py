@@ -29,6 +29,8 @@ def healed(design=EARLY):
 def test_a_late_cluster_is_healed_and_its_delay_is_remembered():
     """The journal has the delay, and the claim is true."""
     governed = healed(replace(EARLY, delay=60))
+    while not governed.of(E.TRIAL_KEPT)[-1].data["healed"]:  # a trial ends whenever the search rests
+        governed.until(E.TRIAL_KEPT, 1200 - governed.cluster.tick)
     governed.restart()
     assert governed.state.healing.delay_ticks == pytest.approx(60, abs=5)
     assert (governed.false_claims(), governed.cluster.violations[-1]) == (0, 0.0)
@@ -77,10 +79,9 @@ def test_a_gain_that_is_lost_during_its_trial_is_not_kept():
     cluster = governed.cluster
     while cluster.tick < 200 or max(cluster.violations[-60:]) > 0.08:
         governed.tick()
-    cluster.design = replace(cluster.design, second_tick=cluster.tick)
-    governed.tick(600)
-    assert governed.false_claims() == 0
-    assert max(cluster.violations[-100:]) < 0.02
+    cluster.design = replace(cluster.design, second_tick=cluster.tick, severity=0.2)
+    governed.until(E.TRIAL_ROLLED_BACK, 200)
+    assert (governed.of(E.TRIAL_KEPT), cluster.values) == ([], OWNER_VALUES)
 
 
 def test_another_fault_takes_the_values_of_healing_back_and_leaves_a_persons():

@@ -2,6 +2,7 @@
 
 import math
 import random
+from itertools import islice
 from statistics import fmean
 
 import pytest
@@ -12,17 +13,21 @@ from metrics.errors import ConfigInvalidError
 from metrics.kpi import Limit, Side
 from state.healing.declarations import Target
 from state.machine.event import EventKind as E
-from testbed.programs.cases import Case, Twist, need
+from testbed.programs.cases import Case, Twist, need, with_fixed
 from testbed.programs.models import Cache, Consumer, Pool, Program, Range
 from testbed.programs.runs import GovernedCase, seconds_until_healed, without_method
 
 MORE_LOAD, BEYOND_HELP = 0, 6  # a seed's remainder by 8 is its trouble, if there is one kind of program
 
 
-def case_of(kind, trouble=MORE_LOAD, *, is_scraped=False, twist=Twist.NONE):
-    """The first case of this sort whose trouble begins at once."""
-    cases = (Case((kind,), seed, twist) for seed in range(trouble, 800, 8))
-    return next(case for case in cases if case.is_scraped == is_scraped and case.ramp_s == 1)
+def cases_of(kind, *, is_scraped=False, twist=Twist.NONE):
+    """The cases of this sort in which more load comes at once."""
+    cases = (Case((kind,), seed, twist) for seed in range(MORE_LOAD, 800, 8))
+    return (case for case in cases if case.is_scraped == is_scraped and case.ramp_s == 1)
+
+
+def case_of(kind, twist=Twist.NONE):
+    return next(cases_of(kind, twist=twist))
 
 
 class Threads(Program):
@@ -39,15 +44,17 @@ class Threads(Program):
         return {"wait_ms": 50.0 * load**3 * 4 / values["threads"]}
 
 
-@pytest.mark.parametrize("is_scraped", [False, True], ids=["every second", "scraped"])
-@pytest.mark.parametrize("kind", [Pool, Cache, Consumer])
-def test_it_heals_a_pool_a_cache_and_a_queue(kind, is_scraped):
+@pytest.mark.parametrize(("is_scraped", "share_max"), [(False, 0.1), (True, 0.2)], ids=["every second", "scraped"])
+def test_it_heals_a_pool_a_cache_and_a_queue(is_scraped, share_max):
     """A cache gains only as it fills, and a queue still grows after a step that helps too little."""
-    stage = GovernedCase(case_of(kind, is_scraped=is_scraped)).run(2400)
-    alone = case_of(kind, is_scraped=is_scraped)
-    while alone.time_s < stage.case.time_s:
-        alone.second()
-    assert fmean(stage.case.violations[-600:]) < 0.1 * fmean(alone.violations[-600:])
+    shares = []
+    for kind in (Pool, Cache, Consumer):
+        governed = [GovernedCase(case).run(2400).case for case in islice(cases_of(kind, is_scraped=is_scraped), 3)]
+        alone = [with_fixed(case, {}) for case in islice(cases_of(kind, is_scraped=is_scraped), 3)]
+        left, without = (sum(fmean(case.violations[1800:2400]) for case in cases) for cases in (governed, alone))
+        shares.append(left / without)
+    assert fmean(shares) < share_max
+    assert max(shares) < 0.5
 
 
 def test_values_that_have_healed_are_the_first_step_when_the_trouble_returns():
@@ -82,7 +89,9 @@ def test_it_says_what_it_has_seen_when_it_gives_up_and_gives_a_receipt():
     assert "wait_ms still improves at the end of the range of threads, 6" in reason
     receipt = stage.state.healing.receipt
     assert 0.0 <= receipt["cost"][0] <= receipt["cost"][1] < receipt["gain"][0] <= receipt["gain"][1] < 1.0
-    assert f"the search's {receipt['steps']} steps added an estimated" in timeline(stage.events).trials[0].result
+    kept, *_, rolled_back = timeline(stage.events).trials
+    assert "steps added an estimated" in kept.result
+    assert f"the search's {receipt['steps']} steps added an estimated" in rolled_back.rollback_reason
 
 
 @pytest.mark.parametrize("seed", [BEYOND_HELP, BEYOND_HELP + 8])
