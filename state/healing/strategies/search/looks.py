@@ -96,7 +96,11 @@ class Looks:
         is_worthwhile &= (comparison.chances >= LIKELY) | [setting not in unlikely for setting in comparison.settings]
         worth = np.where(is_worthwhile, worth, 0.0)
         harms = harm(comparison.levels)
-        is_affordable = np.quantile(harms - harms[:, :1], SURE, axis=0) * blocks.length_s <= credit
+        added = harms - harms[:, :1]
+        is_affordable = np.quantile(added, SURE, axis=0) * blocks.length_s <= credit
+        if not is_short:
+            # One long look in the wrong direction uses up the budget, just when it has shown the right one.
+            is_affordable |= (added.mean(axis=0) < 0.0) & (comparison.chances >= DOUBTFUL)
         # Much smaller looks would use up the budget that the best one needs.
         allowed = np.where(is_affordable & (worth >= (1.0 - DOUBTFUL) * worth.max()), worth, 0.0)
         self.is_saving_up = bool(worth.any() and not allowed.any())
