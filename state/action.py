@@ -130,7 +130,7 @@ class Propose(Command):
 class TryParameters(Command):
     """Try these values of parameters, and keep them or roll them back like any other trial."""
 
-    parameters: Mapping[str, float]
+    parameters: Mapping[str, float | str]  # a text has a unit, or is one of the parameter's choices
 
 
 @dataclass(frozen=True, slots=True)
@@ -288,6 +288,13 @@ class ApplyParameters:
     def applied_to(self, present: Parameters) -> Parameters:
         """The parameters to write to a plant that has the `present` ones."""
         return present | self.parameters.only({name for name in present if self._replaces(name, present[name])})
+
+    def to_write(self, present: Parameters | None) -> Parameters:
+        """Its own parameters as they are to be. Those that cannot be read are left out, unless it is forced."""
+        if present is None:
+            return self.parameters
+        readable = self.applied_to(present).only(self.parameters)
+        return self.parameters | readable if self.is_forced else readable
 
     def _replaces(self, name: str, value: float) -> bool:
         if not self.replaces or any(value == setting.get(name) for setting in self.replaces):

@@ -17,7 +17,7 @@ from state import governor_inputs as inputs
 from state.action import RELOAD, ExemptionKind, Isolate, ProbeServer, Refusal, Restore
 from state.exit_codes import PhaseVerdict
 from state.governor_inputs import EVIDENCE_MAX_S, Decision, Draft, known
-from state.healing import HealingPolicy, Trials
+from state.healing import Activity, HealingPolicy, Trials
 from state.journal.records import STATE_VERSION, DurableState
 from state.journal.repair_records import AFTER_PROGRAM_BEGAN
 from state.journal.replay import RETRIED, SELF_ENDING
@@ -120,11 +120,15 @@ class Governor:
         self.watch.limits = settings.healthy_shares
         watch = self.watch if settings.follows_changes else None
         self._nodes = NodeGovernance(self.policies, self._starts, self._workload, watch)
-        self._trials = _make_trials(settings)
+        self._trials = _make_trials(settings, self.state)
         self._proposals = ProposalGovernance(self._trials, settings.healing)
         self._operators = OperatorCommands(self._nodes, self._trials, self._proposals)
-        failed = self.state.failed_rollback
-        self._last_good_parameters = None if failed is None else failed.previous  # those before the latest trial
+        self._note_failed_rollbacks()
+
+    def _note_failed_rollbacks(self) -> None:
+        """Remember the values that must be back before the SAFE_MODE of a failed rollback ends."""
+        failed = [group.failed_rollback for group in self.state.all_groups if group.failed_rollback is not None]
+        self._last_good_parameters = {name: value for trial in failed for name, value in trial.previous.items()}
 
     @property
     def policy(self) -> IsolationPolicy:
@@ -152,8 +156,8 @@ class Governor:
         self._now_s = now_s
         self._clock_s = clock_s
         self._react(draft, stimulus)
-        if self.state.trial is not None:
-            self._last_good_parameters = self.state.trial.previous
+        if any(event.kind is EventKind.ROLLBACK_FAILED for event in draft.events):
+            self._note_failed_rollbacks()
         self._update_repair_phase(draft)
         return draft.finish()
 
@@ -164,14 +168,21 @@ class Governor:
 
     def is_trial_unmeasured(self, received_s: float) -> bool:
         """Whether values of a trial apply, and no tick has come for too long, so that `Unmeasured` is due."""
-        has_values = self.state.trial is not None or self.state.failed_rollback is not None
+        has_values = bool(self.state.unverified_trials)
         return has_values and not self._settings.dry_run and self._trials.is_silent(received_s)
 
     @property
     def awaits_kpis(self) -> bool:
         """Whether a trial has taken a step back, and goes on if that brings its KPIs back."""
-        trial, record = self.state.trial, self.state.healing
-        return trial is not None and trial.rollback_key is None and record is not None and record.vanished is not None
+        return any(
+            group.trial and group.trial.rollback_key is None and group.healing and group.healing.vanished
+            for group in self.state.all_groups
+        )
+
+    @property
+    def activities(self) -> Mapping[str, Activity]:
+        """What the search is doing, by the name of each group of parameters."""
+        return self._trials.activities()
 
     def recall_work(self, past: Sequence[Observation], tick_s: float) -> None:
         """Learn the work of a fleet's servers from the ticks before this process began, and decide nothing."""
@@ -270,7 +281,7 @@ class Governor:
             case inputs.SettingsBrought():
                 self._proposals.settle(draft, stimulus)
             case inputs.InvariantBroken(invariant, detail):
-                self._last_good_parameters = None
+                self._last_good_parameters = {}
                 draft.record(EventKind.INVARIANT_BREACHED, invariant=invariant, detail=detail)
                 self._trials.roll_back(draft, "an invariant was breached during the trial")
             case _:
@@ -335,7 +346,8 @@ class Governor:
         self._follow_rollback(draft, assessed)
         self._operators.advance(draft)
         self._proposals.advance(draft, assessed)
-        is_governing = self.state.phase is Phase.GOVERNING
+        # The trial of one group of parameters does not hold up those of the others.
+        is_governing = self.state.is_governing if self.healing.groups else self.state.phase is Phase.GOVERNING
         is_correcting = self.state.phase is Phase.PHASE_IV and self._may_correct
         if is_governing or is_correcting:
             forbidden_by = self._guard_for_trials(assessment)
@@ -370,7 +382,7 @@ class Governor:
         state = self.state
         if state.phase is not Phase.SAFE_MODE or self._is_closing:
             return
-        if state.intents or state.trial is not None:
+        if state.intents or state.open_trials:
             return
         may_clear = policy.safe_mode_auto_clear and state.safe_mode_cause in SELF_ENDING
         may_retry = self._settings.daemon and state.safe_mode_cause in RETRIED
@@ -387,9 +399,10 @@ class Governor:
         """Leave the SAFE_MODE of a failed rollback once the plant shows the last good parameters after all."""
         state = self.state
         is_held = state.phase is Phase.SAFE_MODE and state.safe_mode_cause is EventKind.ROLLBACK_FAILED
-        if not is_held or state.failed_rollback is not None:
+        if not is_held or state.unverified_trials or not self._last_good_parameters:
             return
-        is_restored = assessed.parameters is not None and assessed.parameters == self._last_good_parameters
+        last_good = self._last_good_parameters
+        is_restored = assessed.parameters is not None and assessed.parameters.only(last_good) == last_good
         if is_restored and self._settings.daemon and self.policy.safe_mode_auto_clear:
             draft.record(EventKind.SAFE_MODE_LEFT, reason="the last good parameters are back")
             self._nodes.restart()
@@ -525,12 +538,15 @@ class Governor:
         self._trials.reconcile(draft, received_s, cause)
 
 
-def _make_trials(settings: GovernorSettings) -> Trials:
+def _make_trials(settings: GovernorSettings, state: DurableState) -> Trials:
     """Return what governs the trials of parameters; it does nothing for a plant without parameters."""
     if not settings.has_parameters:
         return Trials()
     from state.healing.governance import TrialGovernance  # noqa: PLC0415 - see `has_parameters`
+    from state.healing.groups import GroupedTrials  # noqa: PLC0415 - the same
 
+    if settings.healing.groups or (state.groups and not isinstance(settings.healing, ClusterPolicy)):
+        return GroupedTrials(settings.healing, state, dry_run=settings.dry_run)
     system = healed_system(settings.healing, settings.isolation.gravity_critical)
     return TrialGovernance(system, dry_run=settings.dry_run)
 

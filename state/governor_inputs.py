@@ -4,7 +4,8 @@ Stimuli are not stored; only the events that follow from them are journaled.
 """
 
 import math
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
+from contextlib import contextmanager
 from dataclasses import asdict, dataclass, field, replace
 from typing import Any, NamedTuple
 
@@ -20,6 +21,7 @@ from metrics.parameters import Parameters
 from state.action import RESTART, Action, Command, Readiness, Refusal, Reply, RunProgram
 from state.exit_codes import Outcome, PhaseResult
 from state.journal.records import (
+    HEALING_GROUP,
     Actor,
     DurableState,
     IneffectiveIsolation,
@@ -628,6 +630,7 @@ class Draft:
         events, actions, refusals, answer, programs: of the decision.
         clock_s: Unix time, by which the time limits of operators' commands end; None in virtual time.
         noted: further refusals that hold now; they are only shown in the status, and not counted.
+        group: the group of parameters that is selected; "" if none is.
     """
 
     state: DurableState
@@ -639,6 +642,20 @@ class Draft:
     clock_s: float | None = None
     noted: list[Refusal] = field(default_factory=list)
     programs: list[RunProgram] = field(default_factory=list)
+    group: str = ""
+
+    @contextmanager
+    def in_group(self, group: str) -> Iterator[None]:
+        """Decide for one group of parameters meanwhile: the state has its trials, and the events name it."""
+        if group == self.group:
+            yield
+            return
+        self.group = group
+        try:
+            with self.state.selected(group):
+                yield
+        finally:
+            self.group = ""
 
     def on_clock(self, **in_s: float) -> dict[str, float]:
         """Convert seconds from now into Unix times: the key "until_clock_s" for `until`, and so on."""
@@ -656,7 +673,7 @@ class Draft:
             apply(self.state, event)
         except BadDataError as impossible:
             raise InvariantBreachError("facts_fit_the_state", str(impossible)) from impossible
-        self.events.append(event)
+        self.events.append(Event(kind, self.now_s, data | {HEALING_GROUP: self.group}) if self.group else event)
 
     def act(self, action: Action) -> None:
         """Add an action, to be carried out once the events are durable."""

@@ -141,14 +141,18 @@ def intents_match_nodes(state: DurableState) -> str | None:
 
 def parameters_within_bounds(state: DurableState, policy: HealingPolicy) -> str | None:
     """12: a step changes only declared parameters, within their ranges or back to the owner's values."""
-    trial = state.trial
-    if trial is None or trial.direction in (RETURN, UNDO):
-        return None
     usual = {name: tuned.usual for name, tuned in state.tuned.items()}
-    changed = {
-        name: value for name, value in trial.proposed.items() if value not in (trial.previous[name], usual.get(name))
-    }
-    return policy.objection(Parameters.of(trial.previous), changed) or None
+    for trial in state.open_trials:
+        changed = {
+            name: value
+            for name, value in trial.proposed.items()
+            if value not in (trial.previous[name], usual.get(name))
+        }
+        # A reload may have narrowed the range of another group's trial, which is being rolled back.
+        is_step = trial.direction not in (RETURN, UNDO) and trial.rollback_key is None
+        if is_step and (objection := policy.objection(Parameters.of(trial.previous), changed)):
+            return objection
+    return None
 
 
 def trial_has_its_phase(state: DurableState) -> str | None:
@@ -156,9 +160,7 @@ def trial_has_its_phase(state: DurableState) -> str | None:
     if state.is_repairing and not state.under_repair():
         return "HEALING without a trial or a repair"
     allowed_phases = (Phase.HEALING, Phase.SAFE_MODE, Phase.COHERENT_LOCK, Phase.CRITICAL_DISSONANCE)
-    return (
-        f"a trial is open in {state.phase}" if state.trial is not None and state.phase not in allowed_phases else None
-    )
+    return f"a trial is open in {state.phase}" if state.open_trials and state.phase not in allowed_phases else None
 
 
 def safe_mode_has_a_reason(state: DurableState) -> str | None:
@@ -172,7 +174,7 @@ def pause_is_kept(state: DurableState) -> str | None:
         return None
     if state.pause is None or not state.pause.acknowledged:
         return "PAUSED without an acknowledged pause"
-    return "PAUSED with an open trial" if state.trial is not None else None
+    return "PAUSED with an open trial" if state.open_trials else None
 
 
 def ineffective_isolations_end(state: DurableState) -> str | None:

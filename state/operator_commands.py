@@ -17,6 +17,7 @@ from dataclasses import replace
 from typing import Any
 
 from metrics.kpi import KpiStatus
+from metrics.notation import PLAIN
 from metrics.observation import ServiceId
 from metrics.parameters import Parameters
 from metrics.shell_text import iace_command
@@ -67,13 +68,16 @@ class ProposalGovernance:
         """Why a proposal cannot be approved now, or None."""
         return None if self._latest is None else self._outdated(record, self._latest) or _useless(record, self._latest)
 
-    def submit(self, draft: Draft, values: Mapping[str, float], commanded: Commanded) -> str:
+    def submit(self, draft: Draft, written: Mapping[str, float | str], commanded: Commanded) -> str:
         """Record a person's values as an approved proposal, and return its id."""
         present = None if self._latest is None else self._latest.parameters
         if present is None:
             raise _RefusedError("the governed system shows no parameters at present", Guard.CAPABILITY)
+        values = {name: self._value(name, value) for name, value in written.items()}
         objection = self._policy.objection(present, values)
         _check(not objection, objection)
+        groups = {self._policy.group_of([name]) for name in values}
+        _check(len(groups) == 1, "these parameters affect different KPIs, so try them one after the other")
         _check(present | values != present, "these values apply already")
         origin = repr((sorted(values.items()), commanded.by, draft.now_s, list(draft.state.proposals)))
         name = f"p-{hashlib.sha256(origin.encode()).hexdigest()[:12]}"
@@ -88,9 +92,19 @@ class ProposalGovernance:
             **{"from": present.as_dict()},
         )
         _decide(draft, draft.state.proposals[name], ProposalStatus.APPROVED, commanded.actor, commanded.reason)
-        if draft.state.trial is not None and draft.state.trial.proposal is None:
-            self._trials.interrupt(draft, f"the values of {commanded.by} come first")
+        with draft.in_group(groups.pop()):
+            if draft.state.trial is not None and draft.state.trial.proposal is None:
+                self._trials.interrupt(draft, f"the values of {commanded.by} come first")
         return name
+
+    def _value(self, name: str, written: float | str) -> float:
+        try:
+            return self._policy.notations.get(name, PLAIN).value(written)
+        except ValueError as error:
+            raise _RefusedError(f"{name}: {error}") from None
+
+    def _group_of(self, record: ProposalRecord) -> str:
+        return self._policy.group_of(record.parameters or ())
 
     def _outdated(self, record: ProposalRecord, tick: Assessed) -> str | None:
         """Why the parameters of a proposal can no longer be tried; None if they can."""
@@ -100,13 +114,13 @@ class ProposalGovernance:
             return objection
         if record.direction == records.SUBMITTED:  # a person has chosen them, whatever applies until then
             return None
-        if record.direction == records.APPROVED_SEARCH and self._limits_hold(tick):
+        if record.direction == records.APPROVED_SEARCH and self._limits_hold(record, tick):
             return "no limit is broken any more"
         return self._changed_since(record, tick)
 
-    def _limits_hold(self, tick: Assessed) -> bool:
+    def _limits_hold(self, record: ProposalRecord, tick: Assessed) -> bool:
         """Whether all limits are known to hold. After a restart, or without values, a KPI is unknown for a while."""
-        limits = self._policy.limits
+        limits = self._policy.of_group(self._group_of(record)).limits
         # A system need not publish the default KPIs, but one that its owner has declared is missing.
         absent = tick.assessment.unpublished - {target.name for target in limits.own}
         verdicts = tick.assessment.trusted_kpis
@@ -117,9 +131,10 @@ class ProposalGovernance:
         """Name the parameters that have changed since the proposal was made; None if none has.
 
         A slow parameter follows a rule of its own and does not affect the others, so it counts only if the proposal
-        changes it.
+        changes it. Those of other groups do not count either.
         """
-        current = {} if tick.parameters is None else tick.parameters.as_dict()
+        names = self._policy.of_group(self._group_of(record)).known_names
+        current = {} if tick.parameters is None else tick.parameters.only(names).as_dict()
         slow = {parameter.name for parameter in self._policy.parameters if parameter.role is Role.SLOW}
         ignored = slow.difference(record.parameters or ())
         changed = [
@@ -133,13 +148,15 @@ class ProposalGovernance:
         """End proposals that are overdue or based on outdated parameters; verify settings after some time."""
         state = draft.state
         self._latest = tick
+        busy = {self._policy.group_of(trial.previous) for trial in state.open_trials}
         for record in list(state.proposals.values()):
+            is_idle = self._group_of(record) not in busy
             if record.overdue(draft.now_s):
                 _decide(draft, record, ProposalStatus.EXPIRED, records.EXPIRY, _why_overdue(record))
-            elif record.status is ProposalStatus.APPLIED and record.trial is not None and state.trial is None:
+            elif record.status is ProposalStatus.APPLIED and record.trial is not None and not busy:
                 # A snapshot of an earlier release has no final status for a trial that proved nothing.
                 _decide(draft, record, ProposalStatus.KEPT, records.TRIAL, record.reason)
-            elif record.open and state.phase is Phase.GOVERNING and state.trial is None:
+            elif record.open and state.is_governing and is_idle:
                 reason = self._outdated(record, tick)
                 if reason is not None:
                     _decide(draft, record, ProposalStatus.EXPIRED, POLICY, reason)
@@ -158,15 +175,23 @@ class ProposalGovernance:
             _decide(draft, record, ProposalStatus.ROLLED_BACK, loaded.by, loaded.lacking)
 
     def start(self, draft: Draft, tick: Assessed, forbidden_by: Guard | None) -> bool:
-        """Begin the trial of the oldest approved change of parameters, if no guard forbids it.
+        """Begin the trial of each group's oldest approved change of parameters, if no guard forbids it.
 
         Returns:
             whether a person's own values are waiting, so that IACE must begin no other trial.
         """
-        proposals = draft.state.proposals.values()
-        approved = (r for r in proposals if r.status is ProposalStatus.APPROVED and r.parameters is not None)
-        record = next(approved, None)
-        if record is None or tick.parameters is None or draft.state.trial is not None:
+        oldest: dict[str, ProposalRecord] = {}
+        for record in draft.state.proposals.values():
+            if record.status is ProposalStatus.APPROVED and record.parameters is not None:
+                oldest.setdefault(self._group_of(record), record)
+        is_waiting = False
+        for group, record in oldest.items():
+            with draft.in_group(group):
+                is_waiting |= self._start(draft, tick, forbidden_by, record)
+        return is_waiting
+
+    def _start(self, draft: Draft, tick: Assessed, forbidden_by: Guard | None, record: ProposalRecord) -> bool:
+        if tick.parameters is None or draft.state.trial is not None:
             return False
         if _useless(record, tick) is not None:
             draft.refuse(Refusal("heal", "environment_moved", record.id, 1.0, 0.0, draft.now_s))
@@ -345,7 +370,7 @@ class OperatorCommands:
         if state.pause is not None and state.is_repairing:
             draft.record(EventKind.REPAIRS_ENDED)
         can_acknowledge = state.pause is not None and not state.pause.acknowledged and state.phase in PAUSABLE
-        if can_acknowledge and not state.trial and not state.probes and all(i.reply for i in state.intents.values()):
+        if can_acknowledge and not (state.open_trials or state.probes) and all(i.reply for i in state.intents.values()):
             draft.record(EventKind.PAUSED)
 
     def _resume_governing(self, draft: Draft, actor: records.Actor) -> None:
@@ -418,7 +443,7 @@ class OperatorCommands:
     ) -> Answer:
         state = draft.state
         _check(state.phase is Phase.SAFE_MODE, f"the controller is in {state.phase}, not in SAFE_MODE")
-        _check(state.trial is None, "a trial is still being rolled back; try again in a moment")
+        _check(not state.open_trials, "a trial is still being rolled back; try again in a moment")
         by_hand = "" if allowed.forbidden_by else "; you can still isolate and restore nodes manually"
         _check(
             allowed.suspected_by is None or state.safe_mode_cause not in SELF_ENDING,

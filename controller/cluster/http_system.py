@@ -32,12 +32,19 @@ class HttpSystem(SystemKind, ABC):
 
         return parse_endpoint(self.config.plant.url or "").name
 
+    @property
+    def lock_name(self) -> str:
+        """Its address, if it may be an owner's program."""
+        from controller.runtime.leadership.machine_lock import program_at
+
+        return program_at(self.config.plant.url or "") if self.config.may_be_program else ""
+
     def make_plant(self, options: PlantOptions) -> Plant:
         """Create its client; `ConfigInvalidError` if the address or the token file is invalid."""
         del options
         return http_plant(self.config, deadline_s=self.config.plant.deadline_s)
 
-    def make_lease_keeper(self, host: object | None) -> LeaseKeeper:
+    def make_lease_keeper(self, host: object | None) -> LeaseKeeper | None:
         """Keep the lease at the server."""
         from controller.cluster.plants.http import HttpLeaseKeeper
 

@@ -5,10 +5,12 @@ So the controller tells its background process of each step, and writes it to a 
 `iace status`.
 """
 
+import os
 import time
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager, suppress
 from pathlib import Path
+from pkgutil import resolve_name
 from typing import Any, NamedTuple
 
 from controller.cluster.plants.http import HttpPlant
@@ -22,13 +24,15 @@ from controller.runtime.plant import ParameterSetter
 from controller.runtime.readmission_process import RELEASED, is_governed, overwrite
 from controller.runtime.system_names import PROGRAM
 from controller.views.report.event_text import changes
-from metrics.errors import IaceError, PlantUnavailableError
+from metrics.errors import IaceError, NotPermittedError, PlantUnavailableError
+from metrics.notation import as_json, from_json
 from metrics.parameters import Parameters
 from state.action import ApplyParameters
-from state.journal.records import UNDO, DurableState, is_recent_step
+from state.journal.records import UNDO, DurableState, Trial, is_recent_step
 
 FILE = "trial.json"  # in the directory of a controller's journal
-FILE_VERSION = 2  # version 1 lacks `system`, and `unread` and `sent_clock_s` in its trial
+FILE_VERSION = 3  # earlier versions lack `notations` and `setters`; 1 also `system`, `unread` and `sent_clock_s`
+_STORED_SETTERS = "controller.program.parameters:stored_parameters"  # a cluster does not load them
 _LAST_LOOK_S = 1.0  # for each request while the controller stops
 _ACCESS = {"kind", "url", "user", "headers", "token_file", "password_file", "deadline_s"}
 
@@ -53,6 +57,11 @@ class TrialProcess(BackgroundProcess):
         access |= {setting: str(value.absolute()) for setting, value in access.items() if isinstance(value, Path)}
         self._head = {VERSION_KEY: FILE_VERSION, "plant": access, "command": command}
         self._head["system"] = PROGRAM if config.is_program else ""
+        self._head["notations"] = as_json({name: table.notation for name, table in config.parameters.items()})
+        if config.has_setters:
+            tables = {name: table.model_dump(mode="json") for name, table in config.parameters.items()}
+            commands = {"directory": str(Path.cwd()), "has_shared_journal": bool(config.journal.url)}
+            self._head["setters"] = {"tables": tables, "commands": commands}
         self._access = access
         self._file = file
         self._name = name
@@ -60,21 +69,10 @@ class TrialProcess(BackgroundProcess):
         self._is_written = False
 
     def update(self, state: DurableState) -> None:
-        """Note the open trial, or that there is none; called before each action at the system."""
-        trial = state.trial or state.failed_rollback
-        fields = None
+        """Note the open trials, or that there is none; called before each action at the system."""
         # Such a trial brings the operator's values back, because IACE's own have done harm.
-        if trial is not None and (trial.direction != UNDO or trial.rollback_key is not None):
-            fields = {
-                "number": trial.number,
-                "key": f"{self._name}/{trial.rollback_key or trial.key}/left",
-                "epoch": state.epoch,
-                "previous": dict(trial.previous),
-                "own": [dict(setting) for setting in trial.own_settings()],
-                "is_applied": trial.applied,
-                "unread": None if trial.applied else [dict(setting) for setting in trial.latest_step()],
-                "sent_clock_s": trial.sent_clock_s,
-            }
+        trials = [trial for trial in state.unverified_trials if trial.direction != UNDO or trial.rollback_key]
+        fields = self._as_one(trials, state.epoch) if trials else None
         if self._is_written and fields == self._trial:
             return
         with self._calls:
@@ -83,6 +81,23 @@ class TrialProcess(BackgroundProcess):
             self._write_file({**self._head, "trial": fields})
             self._send()
         self.keep_alive()
+
+    def _as_one(self, trials: Sequence[Trial], epoch: int) -> dict[str, Any]:
+        """The trials as one, which is possible because they share no parameter."""
+        first = trials[0]
+        unread = [trial.latest_step() for trial in trials if not trial.applied]
+        earlier = [dict(setting) for trial in trials for setting in trial.own_settings()[1:]]
+        sent_clock_s = [trial.sent_clock_s for trial in trials if trial.sent_clock_s is not None]
+        return {
+            "number": first.number if len(trials) == 1 else " and ".join(str(trial.number) for trial in trials),
+            "key": f"{self._name}/{first.rollback_key or first.key}/left",
+            "epoch": epoch,
+            "previous": _joined(trial.previous for trial in trials),
+            "own": [_joined(trial.proposed for trial in trials), *earlier],
+            "is_applied": not unread,
+            "unread": [_joined(settings) for settings in zip(*unread, strict=True)] or None,
+            "sent_clock_s": max(sent_clock_s, default=None),
+        }
 
     def keep_alive(self) -> None:
         """Start the process if a trial is open, and it does not run."""
@@ -105,7 +120,8 @@ class TrialProcess(BackgroundProcess):
         A controller that stops rolls its trial back, but journals no end of it. The system is often stopped next, so
         the process could no longer find out that nothing is left.
         """
-        if self._trial is None or not self._trial["is_applied"]:
+        # A command may take longer than a stop should, and a query may show a rollback only later.
+        if self._trial is None or not self._trial["is_applied"] or "setters" in self._head:
             return False
         access = self._access | {"deadline_s": _LAST_LOOK_S}
         left = {**self._head, "plant": access, "trial": self._trial}
@@ -143,7 +159,9 @@ class LeftTrial(NamedTuple):
             except PlantUnavailableError:
                 if dry_run or not is_recent:
                     raise
-                present = Parameters.of(trial["own"][0])  # a system that the trial has broken may still take a write
+                present = Parameters.of({})
+            if is_recent and not dry_run:  # a system that the trial has broken may still take a write
+                present = Parameters.of({**trial["own"][0], **present})
             is_ours = True
             with suppress(PlantUnavailableError):  # the write carries the epoch too
                 is_ours = plant.epoch_seen(deadline_s) <= trial["epoch"]
@@ -151,10 +169,10 @@ class LeftTrial(NamedTuple):
             restored = rollback.applied_to(present) if is_ours else present
             # A step that has not shown yet may still take effect.
             if not dry_run and is_ours and (restored != present or not trial["is_applied"]):
-                plant.apply(restored, key=trial["key"], epoch=trial["epoch"])
+                plant.apply(restored.only(trial["previous"]), key=trial["key"], epoch=trial["epoch"])
         if not dry_run:
             self._forget()
-        return "" if restored == present else changes(present, restored, self.left.get("system", ""))
+        return "" if restored == present else self._changes(present, restored)
 
     def describe(self) -> list[str]:
         """Say which unverified values apply, and how to end that; nothing if none do."""
@@ -162,7 +180,7 @@ class LeftTrial(NamedTuple):
         try:
             rollback = self.roll_back(dry_run=True)
         except IaceError:
-            rollback = changes(trial["own"][0], trial["previous"], self.left.get("system", ""))
+            rollback = self._changes(trial["own"][0], trial["previous"])
             verb = "may still apply"
         else:
             verb = "still apply"
@@ -173,19 +191,32 @@ class LeftTrial(NamedTuple):
             f"to roll it back now: {self.left['command']}",
         ]
 
+    def _changes(self, old: Mapping[str, float], new: Mapping[str, float]) -> str:
+        return changes(old, new, self.left.get("system", ""), from_json(self.left.get("notations")))
+
     @contextmanager
     def _setter(self) -> Iterator[tuple[ParameterSetter, float]]:
         """The system's parameters, and the deadline of a request. Its KPIs may have vanished, so nothing reads them."""
         settings = PlantSettings.model_validate(self.left["plant"])
-        plant = HttpPlant(settings.url or "", deadline_s=settings.deadline_s, headers=plant_headers(settings))
-        with closing(plant):
-            yield plant, settings.deadline_s
+        if (setters := self.left.get("setters")) is None:
+            plant = HttpPlant(settings.url or "", deadline_s=settings.deadline_s, headers=plant_headers(settings))
+            with closing(plant):
+                yield plant, settings.deadline_s
+            return
+        if self.file.stat().st_uid != os.geteuid():  # or its owner could have any command run by root
+            raise NotPermittedError(f"{self.file} names commands of another account: run this as its owner")
+        with closing(resolve_name(_STORED_SETTERS)(settings, setters)) as declared:
+            yield declared, settings.deadline_s
 
     def _forget(self) -> None:
         """Never roll it back again, since a person may choose the same values later."""
         if not is_governed(self.file):
             with suppress(OSError), self.file.open("r+b") as file:
                 overwrite(file.fileno(), RELEASED)
+
+
+def _joined(settings: Iterable[Mapping[str, float]]) -> dict[str, float]:
+    return {name: value for setting in settings for name, value in setting.items()}
 
 
 def left_trials(data_dir: Path) -> Iterator[LeftTrial]:

@@ -60,12 +60,15 @@ def _proposal(options: argparse.Namespace) -> int:
     return show(options, answer, "tables.proposal")
 
 
-def _assignment(text: str) -> tuple[str, float]:
-    name, _, value = text.partition("=")
+def _assignment(text: str) -> tuple[str, float | str]:
+    """A name and a number; or a text, which only the daemon can read, such as 64MB."""
+    name, _, value = (part.strip() for part in text.partition("="))
+    if not (name and value):
+        raise argparse.ArgumentTypeError(f"expected a name and a value, such as lambda2=0.5, got {text!r}")
     with suppress(ValueError):
-        if name.strip() and math.isfinite(float(value)):
-            return name.strip(), float(value)
-    raise argparse.ArgumentTypeError(f"expected a name and a number, such as lambda2=0.5, got {text!r}")
+        if math.isfinite(float(value)):
+            return name, float(value)
+    return name, value
 
 
 def _try(options: argparse.Namespace) -> int:

@@ -90,10 +90,10 @@ def release(options: argparse.Namespace) -> int:
 
 
 def _is_cluster(file: Path | None, data_dir: Path) -> bool:
-    """Whether the configuration names a QECS cluster; or no system, and one was governed with this directory."""
+    """Whether the configuration names a cluster or a program; or no system, and one was governed in this directory."""
     kind = configuration.load(file).plant.kind
     if kind != "embedded":
-        return kind == "http"
+        return kind in ("http", "program")
     folders = (data_dir / DAEMON, *(run_directory(data_dir, number) for number in run_numbers(data_dir)))
     has_balancer = (data_dir / DAEMON / FILE).exists()
     return not has_balancer and any((folder / left_trial.FILE).exists() for folder in folders)

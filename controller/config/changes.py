@@ -4,12 +4,15 @@ Policies, limits and the log may change while the daemon governs. The plant, fil
 refused rather than silently ignored.
 """
 
+import re
+
 from controller.config.settings import Config
 from controller.config.tables import settings_by_path
 
 CHANGEABLE = frozenset(
     {"isolation", "repair", "services", "healing", "parameters", "gravity", "kpi", "problems", "notify", "log"}
 )
+_OF_CONNECTION = re.compile(r"\.(query|choices|[gs]et\.\w+)$")  # how KPIs and parameters are read and written
 
 
 def changed(old: Config, new: Config) -> tuple[str, ...]:
@@ -25,6 +28,7 @@ def fixed(path: str) -> bool:
     section, _, rest = path.partition(".")
     is_changeable = section in CHANGEABLE or path == "plant.mode"
     is_changeable &= not (section == "kpi" and rest.endswith(".side"))  # a new KPI needs new series in the stores
+    is_changeable &= not (section in ("kpi", "parameters") and _OF_CONNECTION.search(rest))
     return not is_changeable or (section == "services" and ".fleet." in rest)
 
 

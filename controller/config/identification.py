@@ -4,7 +4,7 @@ Both have `plant.kind = "http"`, and only the server's answers tell them apart. 
 and the connection decides which rules apply.
 """
 
-from controller.config.rules import declaration_problems
+from controller.config.declaration_rules import declaration_problems
 from controller.config.settings import Config
 from controller.runtime.system_names import PROGRAM
 from metrics.errors import ConfigInvalidError

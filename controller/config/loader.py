@@ -157,14 +157,17 @@ def check_plant_kind(config: Config, source: str) -> None:
     this operating system cannot govern that kind.
     """
     plant, fleet = config.plant, config.fleet
+    if not IS_POSIX and config.has_setters:
+        raise ConfigInvalidError(source, [f"setting a parameter by a command or a file {NEEDS_LINUX}"])
     if not IS_POSIX and (plant.kind == "fleet" or config.journal.url):
         feature = "journal.url: a shared journal" if config.journal.url else "governing servers behind a load balancer"
         raise ConfigInvalidError(source, [f"{feature} {NEEDS_LINUX}"])
     signs = {
         "fleet.actuator names a load balancer": (fleet.actuator.balancer, "fleet"),
         "fleet.signals names the metrics of servers": (fleet.signals, "fleet"),
+        "a KPI has a query": (any(table.query for table in config.kpi.values()), "program"),
         "plant.recording names a recording": (plant.recording, "replay"),
-        "plant.url names a server": (plant.url, 'http" for a program or a QECS cluster, or "fleet'),
+        "plant.url names a server": (plant.url, 'http" for an adapter or a QECS cluster, or "fleet'),
     }
     for sign, (setting, kind) in signs.items():
         if setting and "kind" not in plant.model_fields_set:

@@ -4,9 +4,10 @@ from collections.abc import Callable, Mapping
 from dataclasses import fields, replace
 from functools import cache
 
+from controller.config.declaration_settings import ParameterSettings
 from controller.config.secret_variables import passed_variables
 from controller.config.service_texts import annotated
-from controller.config.settings import Config, ParameterSettings
+from controller.config.settings import Config
 from controller.config.sizes import may_leave_one
 from controller.config.system_kinds import declared_system
 from metrics.assessment import PlantAssessor
@@ -15,7 +16,7 @@ from metrics.observation import ServiceId
 from metrics.store.rollups import Retention
 from state.governor import GovernorSettings
 from state.healing import HealingPolicy
-from state.healing.declarations import Limits, Target, Tunable
+from state.healing.declarations import Limits, Target, Tunable, groups_of
 from state.healing.silence import STEP_BACK_S
 from state.nodes.changes.watch import HealthyShares
 from state.nodes.isolation import IsolationPolicy, Mode
@@ -122,7 +123,9 @@ def healing_policy(config: Config) -> HealingPolicy:
     settings = config.healing.model_dump(include={field.name for field in fields(HealingPolicy)})
     parameters = tuple(_parameter(config, name) for name in config.parameters)
     settings |= _program_settings(config)
-    return HealingPolicy(**settings, limits=Limits(_own_targets(config)), parameters=parameters)
+    return HealingPolicy(
+        **settings, limits=Limits(_own_targets(config)), parameters=parameters, groups=groups_of(parameters)
+    )
 
 
 def _cluster_policy(config: Config) -> ClusterPolicy:
@@ -150,7 +153,14 @@ def _cluster_policy(config: Config) -> ClusterPolicy:
 def _program_settings(config: Config) -> dict[str, object]:
     """What follows from the declarations. A program may be away for as long as a change takes to show."""
     responses_s = (table.responds_in_s + STEP_BACK_S for table in config.parameters.values() if table.responds_in_s)
-    return {"load": config.plant.load or "", "verify_s": max([config.healing.verify_s, *responses_s])}
+    healing = config.healing
+    settle_factor = healing.settle_ticks / HealingPolicy().settle_ticks
+    return {
+        "load": config.plant.load or "",
+        "verify_s": max([healing.verify_s, *responses_s]),
+        "response_ticks": config.response_ticks,
+        "delay_factor": max(1.0, settle_factor) if "settle_ticks" in healing.model_fields_set else 1.0,
+    }
 
 
 def _own_targets(config: Config) -> tuple[Target, ...]:
@@ -162,11 +172,17 @@ def _parameter(config: Config, name: str, default: Tunable | None = None) -> Tun
     """A parameter by its table, and by the `default` that its kind of system has for it."""
     table = config.parameters.get(name, ParameterSettings())
     low, high = table.range_of(name)
-    parameter = default or Tunable.declared(name, low, high, is_whole=table.whole)
+    notation = table.notation
+    if table.choices:
+        parameter = Tunable.of_choices(name, sorted(map(notation.value, table.choices)))
+    else:
+        granularity = notation.unit_size if table.granularity is None else notation.value(table.granularity)
+        parameter = default or Tunable.declared(name, low, high, is_whole=table.whole, granularity=granularity)
     return replace(
         parameter,
         low=low,
         high=high,
+        notation=notation,
         mode=Mode(table.mode or config.mode_of("")),
         affects={kpi: 1 if effect == "raises" else -1 for kpi, effect in table.affects.items()},
         responds_in_s=table.responds_in_s,

@@ -1,6 +1,7 @@
 """Describes invalid settings: the allowed values, or the name that an unknown one may mean."""
 
 from collections.abc import Mapping, Sequence
+from difflib import get_close_matches
 from typing import Any
 
 from pydantic import BaseModel
@@ -20,6 +21,8 @@ def problem_text(detail: ErrorDetails, table: Sequence[str] = ()) -> str:
     parts = [*table, *(str(part) for part in detail["loc"])]
     if detail["type"] == "extra_forbidden":
         return _unknown_key(parts, detail["input"])
+    if detail["type"] == "tuple_type" and parts[0] == "parameters":  # a command may have a password
+        return 'should be a list, as in ["redis-cli", "config", "get", "maxmemory"]; there is no shell'
     expected = "should be a table" if detail["type"] in _NO_TABLE else detail["msg"].removeprefix("Input ")
     # A token that was entered as an address or a file by mistake must not be printed.
     if parts[-1].endswith(("url", "_file")) or isinstance(detail["input"], Mapping):
@@ -40,9 +43,10 @@ def _unknown_key(parts: Sequence[str], value: object) -> str:
     *section, key = parts
     if parts[0] == "services" and setting_type(parts[2:] or [""]) is not None:
         return f"applies to all services: set it below [{'.'.join(parts[2:-1])}]"
-    if parts[0] == "services" and len(parts) == 3 and isinstance(value, Mapping):  # noqa: PLR2004 - services, name, key
-        return f'unknown key; a name with dots needs quotes: [services."{parts[1]}.{key}"]'
     model = _model(section) or Config
+    is_in_name = parts[0] in ("services", "parameters") and len(parts) == 3  # noqa: PLR2004 - section, name, key
+    if is_in_name and isinstance(value, Mapping) and not get_close_matches(key, model.model_fields):
+        return f'unknown key; a name with dots needs quotes: [{parts[0]}."{parts[1]}.{key}"]'
     return f"unknown key{suggestion(key, model.model_fields)}"
 
 

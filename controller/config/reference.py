@@ -14,8 +14,9 @@ from typing import Any, NamedTuple
 from pydantic import BaseModel
 
 from controller.balancers.settings import KINDS, ActuatorSettings, BalancerChoice
+from controller.config.declaration_settings import KpiSettings
 from controller.config.marks import COMMON, System, mark, system_of
-from controller.config.settings import Config, KpiSettings, ServiceIsolation
+from controller.config.settings import Config, ServiceIsolation
 from controller.runtime.settings_section import Table, as_table
 from metrics.kpi import CATALOGUE, FLEET_CATALOGUE, Kpi, Side
 
@@ -96,6 +97,7 @@ _TYPES = {
     "password": "text",
     "path": "file name",
     "string": "text",
+    "written": "number, or text with a unit",
 }
 _LIMITS = {"minimum": "≥", "exclusiveMinimum": ">", "maximum": "≤", "exclusiveMaximum": "<"}
 

@@ -2,20 +2,17 @@
 
 import operator
 import re
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 
 from controller.config.check_names import ACCEPTABLE_CHECKS, checks_named_by
+from controller.config.declaration_rules import Problems, likely_problems
 from controller.config.marks import System, system_of
-from controller.config.settings import Config, IsolationSettings, ParameterSettings, merged
+from controller.config.settings import Config, IsolationSettings, merged
 from controller.config.tables import settings_by_path
 from controller.runtime.clock import utc_ns
 from controller.runtime.endpoint import is_service_url, parse_endpoint, parse_webhook
-from controller.runtime.suggestions import suggestion
 from controller.sources.settings import fleet_problems
 from metrics.errors import ConfigInvalidError
-from metrics.kpi import Limit, Side
-from metrics.parameters import PARAMETER_BOUNDS
-from metrics.readings import VALUE_MAX
 from state.nodes.repair_policy.policy import PLACEHOLDERS
 
 _HEADER = re.compile(r"[A-Za-z0-9-]+")
@@ -26,15 +23,7 @@ _PASSWORD = re.compile(r"\bpassword\s*=|^\w+://[^/@]*:[^/@]*@")
 
 _PLACEHOLDER = re.compile(r"\{\{(\w+)\}\}")
 
-_DECLARED_NAME = re.compile(r"[A-Za-z][A-Za-z0-9_-]{0,63}")
-_NAME_RULE = "expected a name of up to 64 letters, digits, _ and -, that begins with a letter"
-# Fields of a cluster's answers and of IACE's, and figures of a trial, that stand beside the KPIs.
-_RESERVED_KPI = re.compile(
-    r"cs|timestamp|safe_mode|status|system_metrics|ticks?|violation|objective|.*_se"
-    r"|phase|system_health|outdated|blind_spot|slow_share_of|forecasts|plant_time_s|parameters|gravity_well_count|kpi"
-)
-OWN_PARAMETERS_MAX = 12
-OWN_KPIS_MAX = 20
+_PROMETHEUS = "http://127.0.0.1:9090"
 
 _ORIGIN = re.compile(r"https?://[^\s/?#@]+")
 
@@ -48,8 +37,6 @@ _ORDER = (
     ("store.rollup_hour_retention_s", operator.ge, "at least", "store.rollup_minute_retention_s"),
 )
 
-Problems = Iterator[tuple[str, str]]  # the path of a setting, and what is wrong with it
-
 
 def rule_problems(config: Config) -> Problems:
     """All violated rules of a configuration whose individual fields are valid."""
@@ -60,18 +47,12 @@ def rule_problems(config: Config) -> Problems:
         _addresses,
         _notify,
         _repairs,
-        _declarations,
+        likely_problems,
         _fleet,
         _services,
         _for_servers,
     ):
         yield from rule(config)
-
-
-def declaration_problems(config: Config) -> Problems:
-    """What is wrong with the KPIs and parameters, for the kind of system that `config.is_program` says."""
-    yield from _kpis(config)
-    yield from _parameters(config)
 
 
 def size_problem(sizes: Sequence[int], config: Config) -> str:
@@ -124,7 +105,7 @@ def _services(config: Config) -> Problems:
 
 def _plant(config: Config) -> Problems:
     plant = config.plant
-    example = {"http": "http://127.0.0.1:8080", "fleet": "http://127.0.0.1:9090"}.get(plant.kind)
+    example = {"http": "http://127.0.0.1:8080", "program": _PROMETHEUS, "fleet": _PROMETHEUS}.get(plant.kind)
     only_balancer = plant.kind == "fleet" and not config.fleet.signals and config.fleet.counts_at_balancer
     if example is not None and plant.url is None and not only_balancer:
         yield "plant.url", f'is needed with plant.kind = "{plant.kind}", e.g. {example}'
@@ -167,10 +148,10 @@ def _journal(config: Config) -> Problems:
 
 
 def _shared_journal(config: Config) -> str:
-    if config.plant.kind not in ("http", "fleet"):
-        return f"controllers can share only a plant of kind http or fleet, not {config.plant.kind}"
-    if config.plant.kind == "fleet" and not config.journal.name:
-        return "needs journal.name for a fleet, as several of them can have the same source of measurements"
+    if config.plant.kind not in ("http", "program", "fleet"):
+        return f"controllers can share only a plant of kind http, program or fleet, not {config.plant.kind}"
+    if (kind := config.plant.kind) != "http" and not config.journal.name:
+        return f"needs journal.name for a {kind}, as several of them can have the same source of measurements"
     # The address is printed and logged, so it must not contain a secret.
     if _PASSWORD.search(config.journal.url):
         return "must not contain a password; that belongs in libpq's password file (~/.pgpass, or passfile=FILE)"
@@ -219,83 +200,10 @@ def _repairs(config: Config) -> Problems:
         yield "repair.command", "is needed as the first step, before repair.further_commands"
 
 
-def _declarations(config: Config) -> Problems:
-    """The problems for the kind of system that the declarations suit best, since only a connection shows the kind."""
-    candidates = (config.as_program(), config) if config.may_be_program else (config,)
-    yield from min((list(declaration_problems(candidate)) for candidate in candidates), key=len)
-
-
-def _kpis(config: Config) -> Problems:
-    catalogue = config.known_kpis()
-    if sum(table.side is not None for table in config.kpi.values()) > OWN_KPIS_MAX:
-        yield "kpi", f"expected at most {OWN_KPIS_MAX} KPIs of your own"
-    for name, table in config.kpi.items():
-        path = f"kpi.{name}"
-        default = catalogue[name].alert_limit if name in catalogue else None
-        if default is not None and (table.side or table.unit or table.window_s):
-            yield path, "IACE knows the side and the unit of this KPI: set only healthy and critical"
-        elif default is not None:
-            yield from _order_of_limits(path, default.moved(table.healthy, table.critical))
-        elif config.is_program and table.side is None:
-            yield path, 'a KPI of your own needs its side: set side = "at_least" or "at_most"'
-        elif config.plant.kind == "fleet" or table.side is None:
-            limited = ", ".join(kpi.name for kpi in catalogue.values() if kpi.alert_limit is not None)
-            own = "" if config.plant.kind == "fleet" else '. For a KPI of your own, set side = "at_least" or "at_most"'
-            yield (
-                path,
-                f"{'this KPI has no limits' if name in catalogue else 'unknown KPI'}; expected one of {limited}{own}",
-            )
-        elif not _DECLARED_NAME.fullmatch(name):
-            yield path, _NAME_RULE
-        elif _RESERVED_KPI.fullmatch(name):
-            yield path, "IACE uses this name itself: publish the KPI under another one"
-        elif table.healthy is None:
-            yield path, "a KPI of your own needs its limit: set healthy"
-        elif max(abs(table.healthy), abs(table.critical or 0.0)) >= VALUE_MAX:  # no reading could break such a limit
-            yield path, f"expected limits between {-VALUE_MAX:g} and {VALUE_MAX:g}"
-        else:
-            yield from _order_of_limits(path, Limit(Side(table.side), table.healthy, table.critical))
-
-
-def _order_of_limits(path: str, limit: Limit) -> Problems:
-    is_minimum = limit.side is Side.AT_LEAST
-    if limit.critical not in (None, limit.healthy) and ((limit.critical or 0.0) > limit.healthy) is is_minimum:
-        relation = "above" if is_minimum else "below"
-        yield path, f"critical ({limit.critical}) must not be {relation} healthy ({limit.healthy})"
-
-
-def _parameters(config: Config) -> Problems:
-    if len(config.parameters) > OWN_PARAMETERS_MAX:
-        yield "parameters", f"expected at most {OWN_PARAMETERS_MAX}, got {len(config.parameters)}"
-    for name, table in config.parameters.items():
-        if config.plant.kind == "fleet":
-            yield f"parameters.{name}", 'servers behind a load balancer have no parameters; they need kind = "http"'
-        elif problem := _parameter_problem(name, table, {} if config.is_program else PARAMETER_BOUNDS):
-            yield f"parameters.{name}", problem
-        for kpi in table.affects.keys() - config.catalogue().keys():
-            yield f"parameters.{name}.affects", f"{kpi} is no declared KPI{suggestion(kpi, config.catalogue())}"
-
-
-def _parameter_problem(name: str, table: ParameterSettings, bounds: Mapping[str, tuple[float, float]]) -> str:
-    """What is wrong with a parameter; `bounds` has those that the kind of system has by itself."""
-    low, high = table.range_of(name)
-    lowest, highest = bounds.get(name, (-VALUE_MAX, VALUE_MAX))
-    lacks_range = name not in bounds and None in (table.min, table.max)
-    rules = (
-        (not _DECLARED_NAME.fullmatch(name), _NAME_RULE),
-        (lacks_range, f"a parameter of your own needs min and max{suggestion(name, bounds)}"),
-        (low >= high, f'min ({low:g}) must be below max ({high:g}); to keep a value, set mode = "observe"'),
-        (low < lowest or high > highest, f"expected a range within {lowest:g} to {highest:g}"),
-        (table.whole and name in bounds, "this parameter of a QECS cluster is no whole number"),
-        (table.whole and bool(low % 1 or high % 1), "min and max of a whole number must be whole too"),
-    )
-    return next((problem for is_broken, problem in rules if is_broken), "")
-
-
 def _for_servers(config: Config) -> Problems:
     """The settings that a cluster would ignore. Backtests of servers use the default kind, so that may have them."""
-    if config.plant.kind != "http":
+    if (kind := config.plant.kind) not in ("http", "program"):
         return
     for path, _ in settings_by_path(config.model_dump(exclude_defaults=True)):
         if system_of(path) is System.SERVERS and path != "services.*.mode":
-            yield path, 'applies only to servers behind a load balancer, and not with plant.kind = "http": remove it'
+            yield path, f'applies only to servers behind a load balancer, and not with plant.kind = "{kind}": remove it'

@@ -5,7 +5,6 @@ generated from here. A model validates its own fields. Rules over several settin
 reads the values. `marks.py` says which settings are common, and which apply to only one kind of system.
 """
 
-import math
 from collections.abc import Collection, Iterable, Mapping
 from fnmatch import fnmatchcase
 from pathlib import Path
@@ -13,6 +12,7 @@ from typing import TYPE_CHECKING, Any, Literal, Self
 
 from pydantic import BaseModel, Field, JsonValue, PrivateAttr, SecretStr, create_model, model_validator
 
+from controller.config.declaration_settings import KpiSettings, ParameterSettings
 from controller.config.ledger_settings import LedgerSettings
 from controller.config.repair_settings import RepairSettings
 from controller.config.sizes import EVIDENCE_NODES_MIN, for_size
@@ -34,7 +34,6 @@ from metrics.kpi import (
     declared,
     with_limits,
 )
-from metrics.parameters import PARAMETER_BOUNDS
 
 
 class IsolationSettings(Section):
@@ -243,20 +242,22 @@ def _matches(name: str, service: str) -> bool:
     return name == service or fnmatchcase(service, name)
 
 
+PROGRAM_REPORT_S = 900.0  # its picture costs more than all ticks between two reports
 FLEET_CONNECT_S = 30.0  # `plant.connect_s` of a fleet, unless that is set
 
 
 class PlantSettings(Section):
     """The governed system and how to reach it."""
 
-    kind: Literal["embedded", "http", "replay", "fleet"] = "embedded"
-    """Kind of plant: `embedded` runs in this process and in virtual time, `http` is a QECS server or a program of your
-    own, `replay` observes a recording, `fleet` is any servers behind a load balancer."""
+    kind: Literal["embedded", "http", "program", "replay", "fleet"] = "embedded"
+    """Kind of plant: `embedded` runs in this process and in virtual time, `http` is a QECS server or an adapter for a
+    program, `program` is any programs whose KPIs are in Prometheus, `replay` observes a recording, `fleet` is any
+    servers behind a load balancer."""
     mode: Literal["observe", "approve", "act"] = "act"
     """What IACE does about a bad node or a broken limit: `observe` reports it, `approve` waits for your approval, and
     `act` isolates and heals. A service or a parameter may have its own mode."""
     url: str | None = None
-    """Base address of the `http` server, or of the `fleet`'s Prometheus, which HAProxy does without."""
+    """Base address of the `http` server, or of the Prometheus of a `program` or a `fleet`; HAProxy does without."""
     recording: str | None = Field(default=None, min_length=1)
     """What `replay` observes: a [recorded file](reference/formats.md), a telemetry store, `influxdb` or
     `influxdb:PLANT`."""
@@ -284,8 +285,8 @@ class PlantSettings(Section):
     """How long a plant may go without a new tick before `iace run` ends with exit code 69 and `iace govern` reconnects;
     at least three of its own intervals, and three times as long as an observation may take."""
     load: str | None = Field(default=None, min_length=1)
-    """The name of a number that the system publishes with its KPIs, and that measures its load, such as the requests a
-    second. The search then does not take the effect of the load for that of its steps."""
+    """The system's load, such as its requests a second: a PromQL query for a `program`, or else the name of a number
+    that is published with the KPIs. The search then does not take the effect of the load for that of its steps."""
     probe_sender: str | None = Field(default=None, min_length=1)
     """Account that pays for ledger probes. Not set: an account with enough tokens is chosen."""
     probe_fields: dict[str, JsonValue] = Field(default_factory=dict)
@@ -329,59 +330,13 @@ class ScheduleSettings(Section):
     """Wall time after which `iace run` stops as inconclusive (exit code 61). Not set: at least twice the time for
     `ticks`."""
     report_s: float = _number(300.0, "s", ge=0.01, le=1_000_000)
-    """How often `iace govern` writes its report and proposals."""
+    """How often `iace govern` writes its report and proposals. Not set: 900 s with `plant.kind = "program"`."""
     flush_s: float = _number(5.0, "s", ge=0.01, le=1_000_000)
     """How often `iace govern` writes buffered telemetry to its store, even if a batch is not full."""
     housekeeping_s: float = _number(60.0, "s", ge=0.01, le=1_000_000)
     """How often `iace govern` journals the number of refused requests and takes due snapshots."""
     persistence_ticks: int = _number(30, "ticks", ge=1)
     """Last ticks by which the final KPIs are assessed: healthy clusters of 5 nodes breach limits for single ticks."""
-
-
-class KpiSettings(Section):
-    """The limits of one KPI. With a `side`, it declares any number that the system publishes under this name."""
-
-    side: Literal["at_least", "at_most"] | None = None
-    """Whether the healthy values are at least or at most `healthy`. Only for a KPI of your own."""
-    unit: str | None = Field(default=None, min_length=1, max_length=20)
-    """The unit of a KPI of your own, for screens."""
-    healthy: float | None = None
-    """The KPI is unhealthy outside this limit."""
-    critical: float | None = None
-    """The KPI is critical outside this limit."""
-    window_s: float | None = _number(None, "s", gt=0, le=3600)
-    """The time over which each reading is a mean, such as 60 for `rate(…[1m])`. The search measures a setting for so
-    long. Only for a KPI of your own."""
-
-
-class ParameterSettings(Section):
-    """A parameter that [healing](qecs/own-system.md) may change.
-
-    In a QECS cluster, one of your own replaces the four usual ones. Give these a table too, if IACE should still change
-    them. For a program, their names mean nothing.
-    """
-
-    min: float | None = None
-    """The lowest value that IACE sets; needed for a parameter of your own."""
-    max: float | None = None
-    """The highest value that IACE sets; needed for a parameter of your own."""
-    whole: bool = False
-    """Whether its values are whole numbers."""
-    mode: Literal["observe", "approve", "act"] | None = None
-    """Whether IACE never changes it, only after an approval, or by itself. Not set: `plant.mode`."""
-    affects: dict[str, Literal["raises", "lowers"]] = Field(default_factory=dict)
-    """What a higher value does to the KPIs that it moves, such as `{ wait_ms = "lowers" }`. The search then tries no
-    other direction, unless its measurements speak for that."""
-    responds_in_s: float | None = _number(None, "s", ge=0, le=3600)
-    """How long a change takes to show in the KPIs, including a restart. Not set: the search finds out, up to 180 s."""
-    prefer: Literal["lower", "higher"] | None = None
-    """The cheaper direction. IACE then moves the value that way while all limits hold with a margin, and back before
-    they break. Not set: it stays at your value while the limits hold."""
-
-    def range_of(self, name: str) -> tuple[float, float]:
-        """The range of the parameter with this name; an end that is not known is NaN."""
-        low, high = PARAMETER_BOUNDS.get(name, (math.nan, math.nan))
-        return low if self.min is None else self.min, high if self.max is None else self.max
 
 
 class GravitySettings(Section):
@@ -662,27 +617,46 @@ class Config(Section):
     api: ApiSettings = ApiSettings()
     log: LogSettings = LogSettings()
     _is_program: bool = PrivateAttr(default=False)  # no setting: the server's answers show it
+    _response_ticks: int = PrivateAttr(default=0)  # no setting: see `pace.py`
 
     @model_validator(mode="after")
-    def _follow_counters(self) -> Self:
+    def _fit_schedule(self) -> Self:
         if self.plant.kind == "fleet" and self.fleet.counts_at_balancer and self.schedule.interval_s > 1.0:
             object.__setattr__(self, "schedule", self.schedule.model_copy(update={"interval_s": 1.0}))
+        if self.plant.kind == "program" and "report_s" not in self.schedule.model_fields_set:
+            object.__setattr__(self, "schedule", self.schedule.model_copy(update={"report_s": PROGRAM_REPORT_S}))
         return self
 
     @property
     def is_program(self) -> bool:
         """Whether the system is an owner's program, which has only the declared KPIs and parameters."""
-        return self._is_program
+        return self._is_program or self.plant.kind == "program" or self.has_setters
+
+    @property
+    def has_setters(self) -> bool:
+        """Whether parameters are set by commands or files."""
+        return any(table.set.is_declared for table in self.parameters.values())
 
     @property
     def may_be_program(self) -> bool:
         """Whether the server may turn out to be an owner's program, which has at least one KPI of its own."""
-        return self.plant.kind == "http" and bool(self.own_kpis)
+        return self.plant.kind == "http" and bool(self.own_kpis) and not self.has_setters
 
     def as_program(self, *, is_program: bool = True) -> Self:
         """The same settings for an owner's program, or with `is_program=False` for a QECS cluster."""
         config = self.model_copy()
         config._is_program = is_program  # noqa: SLF001 - of this class
+        return config
+
+    @property
+    def response_ticks(self) -> int:
+        """After how many ticks any step has shown; 0 if that follows from `healing.settle_ticks`."""
+        return self._response_ticks
+
+    def with_response_ticks(self, ticks: int) -> Self:
+        """The same settings for a system whose steps have shown after so many ticks."""
+        config = self.model_copy()
+        config._response_ticks = ticks  # noqa: SLF001 - of this class
         return config
 
     @property

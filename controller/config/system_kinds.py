@@ -14,10 +14,10 @@ from metrics.assessment import PlantAssessor
 SYSTEMS = {  # by `plant.kind`
     "embedded": "controller.cluster.system:EmbeddedCluster",
     "http": "controller.cluster.system:HttpCluster",
+    "program": "controller.program.system:ProgramSystem",
     "replay": "controller.cluster.system:RecordedCluster",
     "fleet": "controller.fleet.system:FleetSystem",
 }
-PROGRAM_SYSTEM = "controller.program.system:ProgramSystem"  # in place of "http", see `identification.py`
 COMMON_PARTS = "controller.common_parts:SystemParts"  # what every system gets
 
 
@@ -38,5 +38,5 @@ class SystemPolicies(ABC):
 
 def declared_system(config: Config) -> SystemPolicies:
     """Load the configured kind of system."""
-    kind: type[SystemPolicies] = resolve_name(PROGRAM_SYSTEM if config.is_program else SYSTEMS[config.plant.kind])
+    kind: type[SystemPolicies] = resolve_name(SYSTEMS["program" if config.is_program else config.plant.kind])
     return kind(config)

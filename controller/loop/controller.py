@@ -337,6 +337,6 @@ class Controller:
         is_wanted = self._settings.healing.enabled or Capability.PARAMETERS not in info.unannounced
         is_wanted &= any(parameter.mode is not Mode.OBSERVE for parameter in self._settings.healing.parameters)
         may_set_parameters = Capability.PARAMETERS in info.capabilities and is_wanted and not self._settings.dry_run
-        if connection.claims and may_set_parameters and self.governor.state.trial is None:
+        if connection.claims and may_set_parameters and not self.governor.state.open_trials:
             self._epoch_claim.send(connection.plant, f"{connection.name}/{connection.epoch}/claim", connection.epoch)
         self.governor.can_set_parameters = not self._epoch_claim.problem

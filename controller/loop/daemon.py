@@ -56,6 +56,7 @@ from controller.views.report.run_record import Recorded
 from controller.views.status.change_texts import log_lines
 from controller.views.status.daemon_status import DaemonStatus
 from controller.views.status.event_index import EventIndex
+from controller.views.status.searches import search_samples
 from controller.views.telemetry.counters import TICK
 from metrics import errors
 from metrics.export.snapshot import ExportSnapshot
@@ -269,9 +270,10 @@ class Daemon(DaemonQueries):
                 set_up_log(new.log.level, new.log.format)
             now_s = self.connection.plant_clock.monotonic_s()
             reloaded = inputs.ConfigReloaded(fingerprint(new), names, by, now_s)
-            self._controller.reload(self.connection.settings(new), assessor(new), reloaded)
+            paced = self.connection.paced(new)
+            self._controller.reload(self.connection.settings(new), assessor(paced), reloaded)
             if self._runner is not None:  # from the next tick on
-                self._runner.session = replace(self._runner.session, config=new)
+                self._runner.session = replace(self._runner.session, config=paced)
             self._match_proposed_settings(by)
         notes = self._settings_problems(self.services())
         return Answer(accepted=True, text="; ".join((f"changed: {', '.join(names)}", *notes)))
@@ -303,7 +305,8 @@ class Daemon(DaemonQueries):
     def live(self) -> bool:
         """Whether the daemon is ticking, even if the plant does not answer."""
         plant = self._config.plant
-        timeout_s = 3 * self._config.schedule.interval_s + plant.deadline_s + plant.connect_s + plant.unavailable_s
+        calls_s = self.connection.system.action_deadline_s + plant.connect_s
+        timeout_s = 3 * self._config.schedule.interval_s + calls_s + plant.unavailable_s
         return not self.ended.is_set() and self._clock.monotonic_s() - self._status.updated_s < timeout_s
 
     # Jobs of the scheduler.
@@ -500,7 +503,7 @@ class Daemon(DaemonQueries):
         """Abort calls to the plant after a short time, since the daemon is stopping; safe from any thread."""
         self._stopping = True
         state = self._governor.state
-        patience_s = UNDO_TIMEOUT_S if state.probes or state.trial is not None else STOP_TIMEOUT_S
+        patience_s = UNDO_TIMEOUT_S if state.probes or state.open_trials else STOP_TIMEOUT_S
         timer = threading.Timer(patience_s, self.connection.give_up)
         timer.daemon = True
         timer.start()
@@ -543,6 +546,8 @@ class Daemon(DaemonQueries):
             runner.advance(tick)
             self._measured = Measured(start_time, runner.loop.plant.info.interval_s)
         self._sync_calendar(is_measured=self._time.now_s > previous_s)
+        if self.connection.is_pace_outdated and not self._governor.state.open_trials:
+            self._disconnect("the scrape interval is known now")
 
     def _sync_calendar(self, *, is_measured: bool = True) -> None:
         """Adjust the conversion of plant time to wall-clock time, since plant seconds may be longer or shorter."""
@@ -746,6 +751,7 @@ class Daemon(DaemonQueries):
             undecided=self._undecided,
             no_healing=self._controller.no_healing,
             healing=self._governor.healing,
+            activities=self._governor.activities,
             policies=self._governor.policies,
             only_service=self._config.only_service,
             annotations=self.connection.plant.service_settings(),
@@ -766,6 +772,7 @@ class Daemon(DaemonQueries):
             disk_free_min_bytes=float(self._space.free_min_bytes),
             journal_shared=self._leadership is not None,
             config_refused=self._config_refused,
+            searches=search_samples(self._status),
             started_s=PROCESS_STARTED_S,
         )
 

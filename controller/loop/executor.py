@@ -177,5 +177,5 @@ def write_parameters(
         if not action.is_forced:
             raise
         before = None
-    setter.apply(action.parameters if before is None else action.applied_to(before), key=key, epoch=epoch, trial=trial)
+    setter.apply(action.to_write(before), key=key, epoch=epoch, trial=trial)
     return before

@@ -233,13 +233,12 @@ class Loop:
             self._act_on(_join_decisions(reactions))
         for program in decision.programs:
             self._start_program(program)
-        if self.governor.state.trial is None:
+        if not self.governor.state.open_trials:
             self.effector.keep_trial()  # or a plant with trials would undo the kept values when the lease ends
         return tuple(replies)
 
     def _send(self, action: Action) -> Replied:
-        trial = self.governor.state.trial
-        is_trial = trial is not None and action.key == trial.key
+        is_trial = any(action.key == trial.key for trial in self.governor.state.open_trials)
         return self._void_if_stale(action) or self.effector.carry_out(action, trial=is_trial)
 
     def _start_program(self, program: RunProgram) -> None:

@@ -32,7 +32,7 @@ class Publisher:
     ask_for_proposals: Callable[[], None] = lambda: None  # when a forecast begins, or a trial needs an approval
     _forecast_kpis: frozenset[str] = frozenset()
     _latest: Assessment | None = None
-    _awaits_approval: bool = False
+    _awaiting_approval: int = 0
 
     def tick(self, observation: Observation, assessment: Assessment, phase: Phase) -> None:
         """Publish one tick."""
@@ -80,11 +80,11 @@ class Publisher:
         """Count the refusals of a decision."""
         self.record.refuse(refusals)
         self.meter.avoidable.refuse(refusals)
-        is_refused = any(refusal.guard == TRIAL_APPROVAL for refusal in refusals)
-        awaits_approval = is_refused and self._latest is not None and bool(self._latest.unhealthy())
-        if awaits_approval and not self._awaits_approval:
+        is_unhealthy = self._latest is not None and bool(self._latest.unhealthy())
+        waiting = {refusal.subject for refusal in refusals if refusal.guard == TRIAL_APPROVAL and is_unhealthy}
+        if len(waiting) > self._awaiting_approval:  # each group of parameters has a refusal of its own
             self.ask_for_proposals()
-        self._awaits_approval = awaits_approval
+        self._awaiting_approval = len(waiting)
 
 
 def _isolated_nodes(assessment: Assessment) -> list[NodeId]:

@@ -148,7 +148,7 @@ class _Run:
         was_deposed = any(isinstance(error, errors.NotLeaderError) for error in failures)
         if is_virtual or was_deposed:
             return  # a virtual plant ends with its run, and a plant that another controller holds is not ours to change
-        if state.probes or state.trial is not None:
+        if state.probes or state.open_trials:
             leftover = Leftover(self._number, state, self._record.plant)
             self._connection.clear_up([leftover], state.epoch, self._record.run_id)
 
@@ -161,7 +161,8 @@ class _Run:
         if not config.may_be_program:  # no answer can change the kind, so a wrong flag needs no connection
             self._ledger_phase()
         info = plant.connect(config.plant.connect_s)
-        config = connection.identify(config, info)
+        config = connection.paced(connection.identify(config, info))
+        self._record.ticks = config.schedule.ticks
         ledger_phase = self._ledger_phase()
         if not info.real_time:
             connection.plant_clock = connection.virtual
@@ -314,7 +315,7 @@ class _Run:
                 return
         if self._system.no_verdict:  # it is governed to the end nevertheless
             self._undecided_reasons.append(self._system.no_verdict)
-        self._console.phase_started(Phase.GOVERNING, self._config.schedule.ticks)
+        self._console.phase_started(Phase.GOVERNING, session.config.schedule.ticks)
         crash_report.fail_if_asked()
         faults.begin(Phase.GOVERNING)
         yield from self._govern(session)
@@ -357,7 +358,7 @@ class _Run:
         Damage to the system closes the window early.
         """
         try:
-            for _ in range(self._config.schedule.ticks):
+            for _ in range(session.config.schedule.ticks):
                 if self._follower.has_found_damage:
                     break
                 yield
@@ -365,17 +366,17 @@ class _Run:
             self._console.say(f"{ended}, which ends the governing window")
         session.loop.submit(WindowClosing())
         state = session.loop.governor.state
-        for _ in range(self._config.schedule.settle_max):
+        for _ in range(session.config.schedule.settle_max):
             is_repairing = any(repair.key for repair in state.repairs.values())
-            if not state.intents and state.trial is None and not is_repairing:
+            if not state.intents and not state.open_trials and not is_repairing:
                 break
             yield
         for intent in state.intents.values():
             self._undecided_reasons.append(f"{intent.kind} of {intent.node} never verified")
-        if state.trial is None and not self._follower.has_found_damage:
+        if not state.open_trials and not self._follower.has_found_damage:
             yield from settled(session)
         session.loop.submit(WindowEnded())
-        while state.trial is not None:
+        while state.open_trials:
             yield  # the window ends once it is rolled back
         if state.phase is Phase.GOVERNING:
             session.loop.submit(WindowEnded())

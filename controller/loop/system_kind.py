@@ -62,6 +62,16 @@ class SystemKind(SystemPolicies):
         """The name that a plant with parameters will have once it is connected."""
         return self.config.plant.kind
 
+    @property
+    def action_deadline_s(self) -> float:
+        """The longest time that an action at its plant may take."""
+        return self.config.plant.deadline_s
+
+    @property
+    def lock_name(self) -> str:
+        """What a controller locks on this machine, since the system may grant no lease; "" for nothing."""
+        return ""
+
     @abstractmethod
     def make_plant(self, options: PlantOptions) -> Plant:
         """Create the adapter that observes the system, and acts on it."""

@@ -1,49 +1,82 @@
-"""Checks that each KPI and parameter which a program's owner has declared can be read. It sends no write."""
+"""Rehearses healing: reads each KPI and parameter that a program's owner has declared. It changes nothing."""
 
 import math
-from collections.abc import Iterator, Mapping
+import time
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import closing
 
-from controller.cluster.http_system import http_plant
 from controller.cluster.plants.http import HttpPlant
 from controller.cluster.plants.wire import InvalidAnswerError
+from controller.config.pace import paced
 from controller.config.policies import healing_policy
 from controller.config.settings import Config
+from controller.program.parameters import reading_time_s
+from controller.program.plant import ProgramPlant
+from controller.program.prometheus_kpis import PrometheusKpis
+from controller.program.rehearsal import expectations, noise_of
 from controller.runtime.doctor_findings import remedy, require
+from controller.runtime.plant import Plant
 from controller.runtime.suggestions import suggestion
 from metrics.errors import IaceError, PlantError, UnsupportedError
-from metrics.kpi import KpiStatus
-from metrics.number_text import counted, quantity
-from metrics.observation import Capability, Observation
+from metrics.number_text import counted
+from metrics.observation import Capability
+from metrics.parameters import Parameters
 from metrics.readings import as_reading, why_unreadable
 
-_START = "start the program, or correct plant.url and plant.token_file"
-_CORRECT = 'correct the program\'s answers; "Heal a system of your own" in the manual shows them'
+_START = "start the program or its Prometheus, or correct plant.url and plant.token_file"
+_CORRECT = 'correct the program\'s answers; "Heal a program" in the manual shows them'
 _PUBLISH = "publish each as a number, or correct its name in [kpi.NAME]. A null is fine while nothing can be measured"
+_QUERY = "try each query in Prometheus, and correct it; NaN is fine while nothing can be measured"
 _SHOW = "show each as a number within its range at GET /parameters, or correct [parameters.NAME]"
+_DECLARE = "correct get, set or the range in [parameters.NAME]"
 
 
-def check_program(config: Config) -> str:
-    """Check the program's answers; further lines name broken limits, and what healing lacks."""
+def check_program(config: Config, plant: Plant) -> str:
+    """Check the program's answers; further lines say what healing will find, and what it lacks."""
     timeout_s = config.plant.connect_s
-    with (
-        remedy(_START, IaceError),
-        remedy(_CORRECT, InvalidAnswerError, UnsupportedError),
-        closing(http_plant(config, deadline_s=timeout_s)) as plant,
-    ):
+    with remedy(_START, IaceError), remedy(_CORRECT, InvalidAnswerError, UnsupportedError), closing(plant):
         info = plant.connect(timeout_s)
-        (latest,) = plant.observe(timeout_s)
-        parameter_problems = list(_parameter_problems(plant, config))
-    kpi_problems = [f"the KPI {name} {cause}" for name, cause in latest.unreadable.items()]
-    remedies = [mend for problems, mend in ((kpi_problems, _PUBLISH), (parameter_problems, _SHOW)) if problems]
-    require(not remedies, "; ".join([*kpi_problems, *parameter_problems]), "; ".join(remedies))
+        (latest,) = plant.observe(timeout_s + reading_time_s(config.parameters))
+        kpi_problems = [f"the KPI {name} {cause}" for name, cause in latest.unreadable.items()]
+        parameter_problems = list(_parameter_problems(plant, config, latest.parameters))
+        source = plant.kpis if isinstance(plant, ProgramPlant) else None
+        noise: Mapping[str, float] = {}
+        if isinstance(source, PrometheusKpis):
+            config = paced(config, info.interval_s, info.windows_s)
+            noise = noise_of(config, source, time.monotonic() + timeout_s)
+            kpi_problems += _load_problems(config, source, timeout_s)
+    remedies = (
+        (kpi_problems, _QUERY if config.plant.kind == "program" else _PUBLISH),
+        (parameter_problems, _DECLARE if config.has_setters else _SHOW),
+    )
+    problems = [*kpi_problems, *parameter_problems]
+    require(not problems, "; ".join(problems), "; ".join(mend for found, mend in remedies if found))
     sizes = f"{counted(len(config.own_kpis), 'KPI')} and {counted(len(config.parameters), 'parameter')}"
-    return "\n".join([f"{info.name} is a program with {sizes}, and IACE can read them all", *_advice(config, latest)])
+    subject = "has" if config.plant.kind == "program" else "is"
+    summary = f"{info.name} {subject} a program with {sizes}, and IACE can read them all"
+    return "\n".join([summary, *expectations(config, latest, noise)])
 
 
-def _parameter_problems(plant: HttpPlant, config: Config) -> Iterator[str]:
-    if not config.parameters:
-        return
+def _load_problems(config: Config, source: PrometheusKpis, timeout_s: float) -> Sequence[str]:
+    if not (load := config.plant.load):
+        return []
+    ends_s = time.monotonic() + timeout_s
+    problem = source.queries.read([load], source.queries.prometheus.now_s(ends_s), ends_s)[load].problem
+    return [f"plant.load {problem}"] if problem else []
+
+
+def _parameter_problems(plant: Plant, config: Config, present: Parameters | None) -> Iterator[str]:
+    if isinstance(plant, ProgramPlant):
+        problems = healing_policy(config).problems(present or Parameters.of({})) | plant.declared.problems
+        yield from (f"the parameter {problem}" for problem in problems.values())
+        for name, setter in plant.declared.setters.items():
+            if obstacle := setter.obstacle():
+                yield f"the parameter {name} cannot be set: {obstacle}"
+    elif isinstance(plant, HttpPlant) and config.parameters:
+        yield from _adapter_problems(plant, config)
+
+
+def _adapter_problems(plant: HttpPlant, config: Config) -> Iterator[str]:
     if Capability.PARAMETERS not in plant.info.capabilities:
         yield plant.info.no_healing or "the program offers no GET and PUT /parameters, so IACE cannot heal it"
         return
@@ -61,11 +94,3 @@ def _unread_parameter(name: str, members: Mapping[str, object]) -> str:
     if name not in members:
         return f"{name} is missing{suggestion(name, members)}"
     return f"{name} {why_unreadable(members[name])}" if math.isnan(as_reading(members[name])) else ""
-
-
-def _advice(config: Config, latest: Observation) -> Iterator[str]:
-    for name, kpi in config.catalogue().items():
-        if kpi.limit is not None and kpi.limit.status(latest.kpis[name]) is not KpiStatus.HEALTHY:
-            yield f"Warning: {name} is {quantity(latest.kpis[name])}, outside its limit ({kpi.limit})"
-    if not config.parameters:
-        yield "IACE only watches the KPIs. To let it heal, declare what it may change in [parameters.NAME]"

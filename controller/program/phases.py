@@ -26,12 +26,15 @@ from metrics.time_text import duration
 from state.exit_codes import CheckResult, CheckStatus, PhaseResult
 from state.machine.event import Phase
 
+SCRAPED_TICKS = 2
+
 
 def check_connection(session: Session) -> Ticking[PhaseResult]:
     """Phase I: the program answers and sends new measurements, and the store has them."""
     started_s = session.loop.now_s
     schedule = session.config.schedule
-    observed = yield from ticks(STREAM_TICKS)
+    is_scraped = bool(session.info.windows_s)  # IACE makes these ticks itself, so more of them would prove nothing
+    observed = yield from ticks(SCRAPED_TICKS if is_scraped else STREAM_TICKS)
     if not session.daemon:
         total_s = (schedule.persistence_ticks + schedule.ticks) * tick_length_s(session, observed)
         session.console.say(f"this run takes about {duration(total_s)} (--ticks). Healing may add to that")
@@ -74,7 +77,7 @@ def _parameters_route(session: Session) -> CheckResult:
         return _without_result(name, "IACE cannot heal the program, because it offers no GET and PUT /parameters")
     if problem := session.plant.info.no_healing:
         return _without_result(name, f"IACE cannot heal the program, because {problem}")
-    return CheckResult(name, CheckStatus.PASSED, f"GET /parameters answers; {counted(len(declared), 'parameter')}")
+    return CheckResult(name, CheckStatus.PASSED, f"{counted(len(declared), 'parameter')} declared")
 
 
 def _readable(kpi: Kpi, tick: ProcessedTick) -> CheckResult:

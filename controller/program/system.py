@@ -1,6 +1,6 @@
 """Declares an owner's program as a kind of system, and leads to everything that governing it does.
 
-1. `make_plant` reads its KPIs, and reads and sets its parameters, over four HTTP routes.
+1. `make_plant` reads its KPIs from Prometheus, and sets its parameters by commands or files; or else an adapter does.
 2. `make_assessor` judges each KPI by its limit, and looks for anomalies and drifts.
 3. `controller/loop/controller.py` gives these to `state/governor.py`, which tries other values of the parameters.
 4. `phases` checks the connection, the parameters and the KPIs. `make_follower` prepares the rollback after a crash.
@@ -10,10 +10,13 @@
 
 from __future__ import annotations
 
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 from controller.cluster.http_system import HttpSystem
-from controller.runtime.plant import PlantInfo
+from controller.loop.system_kind import PlantOptions
+from controller.runtime.clock import VirtualClock
+from controller.runtime.plant import Plant, PlantInfo
 from controller.runtime.system_names import PROGRAM
 from metrics.assessment import PlantAssessor
 from state.machine.event import Phase
@@ -21,15 +24,52 @@ from state.machine.event import Phase
 if TYPE_CHECKING:
     from controller.loop.phases.checks import Checks
     from controller.loop.phases.follower import Follower, Surroundings
+    from controller.runtime.leadership.plant_lease import LeaseKeeper
 
 
 class ProgramSystem(HttpSystem):
-    """A program at `plant.url`. The names of its KPIs and parameters mean nothing to IACE."""
+    """One or several programs. The names of their KPIs and parameters mean nothing to IACE."""
 
     name = PROGRAM
     has_parameters = True
     has_services = False
     judges_benefit = False
+
+    @property
+    def action_deadline_s(self) -> float:
+        """The time limits of the owner's commands count too."""
+        from controller.program.parameters import reading_time_s, writing_time_s
+
+        tables = self.config.parameters if self.config.has_setters else {}
+        return self.config.plant.deadline_s + reading_time_s(tables) + writing_time_s(tables)
+
+    @property
+    def lock_name(self) -> str:
+        """The commands and files, since one Prometheus has many programs; or else the adapter's address."""
+        if self.config.may_be_program:
+            return super().lock_name
+        setters = (table.set for table in self.config.parameters.values())
+        return "".join(sorted(setter.model_dump_json(exclude={"timeout_s"}) for setter in setters))
+
+    def make_plant(self, options: PlantOptions) -> Plant:
+        """Create the adapter; `ConfigInvalidError` if the address or the token file is invalid."""
+        from controller.program.commands import Commands
+        from controller.program.parameters import DeclaredParameters
+        from controller.program.plant import ProgramPlant
+        from controller.program.prometheus_kpis import PrometheusKpis
+        from controller.program.queries import Queries
+
+        config = self.config
+        if config.may_be_program:
+            return super().make_plant(options)
+        queries = Queries(config.plant) if config.plant.kind == "program" else None
+        kpis = super().make_plant(options) if queries is None else PrometheusKpis(config, queries)
+        commands = Commands(str(Path.cwd()), has_shared_journal=bool(config.journal.url))
+        return ProgramPlant(kpis, DeclaredParameters(config.parameters, commands, queries))
+
+    def make_lease_keeper(self, host: object | None) -> LeaseKeeper | None:
+        """Only an adapter that sets the parameters may grant a lease."""
+        return super().make_lease_keeper(host) if self.config.may_be_program else None
 
     def make_assessor(self) -> PlantAssessor:
         """Create the assessor of the declared KPIs."""
@@ -59,4 +99,4 @@ class ProgramSystem(HttpSystem):
         """Check that each declared KPI and parameter can be read."""
         from controller.program.doctor import check_program
 
-        return check_program(self.config)
+        return check_program(self.config, self.make_plant(PlantOptions(VirtualClock())))

@@ -27,7 +27,7 @@ from metrics.number_text import counted, quantity
 from metrics.observation import Floats
 from metrics.parameters import Parameters
 from metrics.shell_text import iace_command
-from state.journal.records import FORECAST, HealingRecord
+from state.journal.records import FORECAST, GroupState
 from state.journal.repair_records import RepairRecord
 from state.journal.replay import DOUBTS
 from state.machine.event import Phase
@@ -100,7 +100,7 @@ class Situation:
     # observations are no evidence about them
     since_s: Mapping[tuple[str, str], float] = field(default_factory=dict)
     forecasts: Sequence[LimitForecast] = ()  # the KPIs that drift towards their limits
-    healing: HealingRecord | None = None  # what all trials so far have shown
+    groups: Mapping[str, GroupState] = field(default_factory=dict)  # the trials of each group of parameters
 
     def since(self, kind: str, subject: str) -> float:
         """The plant time from which observations are evidence about the setting that was proposed for this subject."""

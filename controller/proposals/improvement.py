@@ -33,7 +33,7 @@ from metrics.parameters import Parameters
 from state.exit_codes import CheckResult, CheckStatus, Facts, PhaseResult, decide
 from state.governor import Governor
 from state.governor_inputs import CorrectionsClosed, CorrectionsOpened, SettingsBrought, view_nodes
-from state.journal.records import OPEN, DurableState, ProposalStatus
+from state.journal.records import OPEN, DurableState, GroupState, ProposalStatus
 from state.journal.replay import DOUBTS
 from state.machine.event import BEFORE_GOVERNING, EventKind, Phase
 from state.nodes.guards.guards import Guard
@@ -69,11 +69,11 @@ def _corrections(session: Session, unhealthy: tuple[str, ...]) -> Ticking[CheckR
     for _ in range(CORRECTION_TICKS_MAX):
         observed = yield
         healthy = not observed.assessment.unhealthy(trusted=True)
-        exhausted = session.loop.now_s < state.exhausted_until_s
+        exhausted = any(session.loop.now_s < group.exhausted_until_s for group in state.all_groups)
         if state.phase is not Phase.HEALING and (healthy or exhausted or state.phase is Phase.SAFE_MODE):
             break
     session.loop.submit(CorrectionsClosed())
-    while state.trial is not None:
+    while state.open_trials:
         yield
     for _ in range(session.config.schedule.persistence_ticks + DELTA_TICKS):
         if not session.loop.unhealthy():
@@ -165,7 +165,7 @@ def current_situation(
         environment=None if assessment is None else assessment.environment,
         contradiction=_contradiction(assessment, parameters),
         trust=state.trust,
-        healing=copy(state.healing),
+        groups={"": GroupState(state.trial, healing=copy(state.healing)), **deepcopy(state.groups)},
         forecasts=() if assessment is None else assessment.limit_forecasts,
         under_way="a trial" if state.trial is not None else "an isolation" if state.intents else "",
         doubted=state.safe_mode_cause in DOUBTS,

@@ -17,7 +17,7 @@ from state.governor import healed_system
 from state.healing import Change
 from state.healing.silence import Bounds
 from state.healing.strategy import Outlook
-from state.journal.records import APPROVED_SEARCH, FORECAST, SEARCH
+from state.journal.records import APPROVED_SEARCH, FORECAST, SEARCH, GroupState
 from state.qecs.declarations import ClusterPolicy
 from state.qecs.expectations import Expectations
 
@@ -78,7 +78,8 @@ def _try(
     unhealthy = f"{', '.join(situation.unhealthy)} ended outside limits."
     if change.direction == APPROVED_SEARCH:
         estimate = not_estimated("IACE has no model of this, and has not measured these values")
-        title = f"Search for better values, from {changes(old_values, new_values, record.system)} on"
+        notations = healing_policy(situation.config).notations
+        title = f"Search for better values, from {changes(old_values, new_values, record.system, notations)} on"
         summary = (
             f"{unhealthy} IACE would move the parameters in small steps within their ranges, and follow the KPIs. "
             "It keeps only values that it proves better, and otherwise restores the present ones."
@@ -114,9 +115,17 @@ def _try(
 
 
 def _next_step(trials: Sequence[TrialSummary], situation: Situation, parameters: Parameters) -> Change | None:
-    """The parameters that the strategies of healing would try next."""
-    searches = [trial for trial in trials if trial.direction in (SEARCH, APPROVED_SEARCH)]
-    attempts = sum(parameters.as_dict() in (trial.before, trial.after) for trial in searches)
-    bounds = Bounds.in_force(situation.healing, situation.now_s)
-    system = healed_system(healing_policy(situation.config), situation.config.gravity.critical)
-    return system.suggest(Outlook(parameters, situation.unhealthy, attempts, bounds, situation.environment))
+    """The parameters that the strategies of healing would try next, in the first group that needs a trial."""
+    policy = healing_policy(situation.config)
+    troubled = [group.name for group in policy.groups if not group.kpis.isdisjoint(situation.unhealthy)]
+    for name in troubled if policy.groups else [""]:
+        group, own_policy = situation.groups.get(name, GroupState()), policy.of_group(name)
+        present = parameters.only(own_policy.known_names)
+        searches = [trial for trial in trials if trial.direction in (SEARCH, APPROVED_SEARCH)]
+        attempts = sum(present.as_dict() in (trial.before, trial.after) for trial in searches)
+        bounds = Bounds.in_force(group.healing, situation.now_s)
+        system = healed_system(own_policy, situation.config.gravity.critical)
+        outlook = Outlook(present, situation.unhealthy, attempts, bounds, situation.environment)
+        if group.trial is None and (change := system.suggest(outlook)):
+            return replace(change, parameters=parameters | change.parameters)
+    return None

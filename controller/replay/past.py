@@ -75,7 +75,7 @@ class PastPlant(Plant):
 
     def apply(self, parameters: Parameters, **_request: object) -> None:
         """Note new parameters."""
-        self.applied = parameters
+        self.applied = self.parameters() | parameters
 
     def close(self) -> None:
         """Do nothing, because there is no connection."""

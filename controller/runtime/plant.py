@@ -118,6 +118,9 @@ class PlantInfo:
         unannounced: the capabilities that IACE has only found by trying. The plant has not promised that they work.
         no_healing: why the plant's parameters cannot be read at present; "" if nothing has failed.
         has_chain: False if its ledger is only a list of transactions, to which the rules for fees do not apply.
+        windows_s: the time over which each KPI is a mean, if the plant has found that out.
+        parameter_problems: why a parameter cannot be read or set at present, by its name.
+        has_epochs: False if it cannot refuse the writes of an earlier controller.
     """
 
     name: str
@@ -132,6 +135,9 @@ class PlantInfo:
     unannounced: frozenset[Capability] = frozenset()
     no_healing: str = ""
     has_chain: bool = True
+    windows_s: Mapping[str, float] = field(default_factory=dict)
+    parameter_problems: Mapping[str, str] = field(default_factory=dict)
+    has_epochs: bool = True
 
     def observe_s(self, deadline_s: float = 0.0) -> float:
         """The time limit of an observation, s; at least `deadline_s`."""
@@ -190,7 +196,7 @@ class ParameterSetter(Protocol):
         raise UnsupportedError(Capability.PARAMETERS)
 
     def apply(self, parameters: Parameters, *, key: str, epoch: int, trial: bool = False) -> None:
-        """Apply parameters; the same key again has no further effect.
+        """Apply parameters, and leave the others alone; the same key again has no further effect.
 
         With `trial` they apply until `keep_trial` or `apply` is called. A plant that supports trials restores the
         previous ones if the controller's lease ends first.

@@ -4,7 +4,7 @@ import os
 import selectors
 import signal
 import subprocess
-from collections.abc import Mapping, Sequence
+from collections.abc import Container, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import IO
@@ -26,11 +26,22 @@ class Ended:
     errors: str
 
 
+class ProgramTimeoutError(TimeoutError):
+    """A program has not ended in time; `output` is all that it had printed."""
+
+    def __init__(self, output: str) -> None:
+        super().__init__()
+        self.output = output
+
+
 def run_program(
     command: Sequence[str],
     ends_s: float,
     environment: Mapping[str, str] | None = None,
     source: IO[bytes] | int = subprocess.DEVNULL,
+    *,
+    withheld: Container[str] = (),
+    directory: str | None = None,
 ) -> Ended:
     """Run a program with these arguments and wait for its end.
 
@@ -41,9 +52,11 @@ def run_program(
         ends_s: the deadline, monotonic time.
         environment: additional environment variables.
         source: a file for its standard input, which is empty by default.
+        withheld: the environment variables that it does not get.
+        directory: its working directory, if that is not ours.
 
     Raises:
-        TimeoutError: it ran for too long, or a subprocess kept its output open.
+        ProgramTimeoutError: it ran for too long, or a subprocess kept its output open.
         ValueError: its output was longer than `OUTPUT_MAX_BYTES`.
         OSError: it cannot be started.
     """
@@ -55,7 +68,8 @@ def run_program(
         stdout=subprocess.PIPE,
         stderr=subprocess.PIPE,
         start_new_session=True,
-        env={**os.environ, **environment} if environment else None,
+        env={name: value for name, value in (os.environ | dict(environment or {})).items() if name not in withheld},
+        cwd=directory,
     )
     try:
         with process:
@@ -67,14 +81,15 @@ def run_program(
 
 def _finish(process: subprocess.Popen[bytes], ends_s: float) -> tuple[bytes, bytes, int]:
     """Standard output, standard error and exit code of a program; all of its session is killed if it takes too long."""
+    output, errors = bytearray(), bytearray()
     try:
-        output, errors = _read(process, ends_s)
-        return output, errors, process.wait(left_s(ends_s))
+        _read(process, ends_s, output, errors)
+        return bytes(output), bytes(errors), process.wait(left_s(ends_s))
     except BaseException as error:
         with suppress(ProcessLookupError):
             os.killpg(process.pid, signal.SIGKILL)
-        if isinstance(error, subprocess.TimeoutExpired):
-            raise TimeoutError from error
+        if isinstance(error, subprocess.TimeoutExpired | TimeoutError):
+            raise ProgramTimeoutError((output + errors).decode(errors="replace")) from error
         raise
 
 
@@ -92,11 +107,11 @@ def _collect_orphans(group: int) -> None:
         _groups.discard(candidate)
 
 
-def _read(process: subprocess.Popen[bytes], ends_s: float) -> tuple[bytes, bytes]:
+def _read(process: subprocess.Popen[bytes], ends_s: float, output: bytearray, errors: bytearray) -> None:
     """Read standard output and standard error to the end."""
     assert process.stdout is not None  # noqa: S101 - it was requested
     assert process.stderr is not None  # noqa: S101 - the same
-    received = {process.stdout.fileno(): bytearray(), process.stderr.fileno(): bytearray()}
+    received = {process.stdout.fileno(): output, process.stderr.fileno(): errors}
     with selectors.DefaultSelector() as waiting:
         for stream in received:
             waiting.register(stream, selectors.EVENT_READ)
@@ -108,5 +123,3 @@ def _read(process: subprocess.Popen[bytes], ends_s: float) -> tuple[bytes, bytes
                     waiting.unregister(ready.fd)
             if sum(map(len, received.values())) > OUTPUT_MAX_BYTES:
                 raise ValueError(f"its output is longer than the limit of {OUTPUT_MAX_BYTES} bytes")
-    output, errors = received.values()
-    return bytes(output), bytes(errors)

@@ -76,6 +76,12 @@ FleetSettings:
   "load": {"type": "object", "table": "LoadSettings"}
   "log": {"type": "object", "table": "AccessLogSettings"}
   "actuator": {"type": "object", "table": "ActuatorSettings"}
+GetSettings:
+  "command": {"type": "array", "items": {"type": "string"}}
+  "input": {"type": "string"}
+  "line": {"type": "string"}
+  "query": {"type": "string", "minLength": 1}
+  "timeout_s": {"type": "number", "maximum": 60, "exclusiveMinimum": 0}
 GravitySettings:
   "critical": {"type": "number", "exclusiveMinimum": 0}
   "unit": {"type": "number", "exclusiveMinimum": 0}
@@ -163,6 +169,7 @@ JournalSettings:
   "deadline_s": {"type": "number", "maximum": 60, "exclusiveMinimum": 0}
   "snapshots_kept": {"type": "integer", "minimum": 1}
 KpiSettings:
+  "query": {"type": "string", "minLength": 1}
   "side": {"type": "string", "enum": ["at_least", "at_most"]}
   "unit": {"type": "string", "minLength": 1}
   "healthy": {"type": "number"}
@@ -199,12 +206,16 @@ ParameterSettings:
   "min": {"type": "number"}
   "max": {"type": "number"}
   "whole": {"type": "boolean"}
+  "granularity": {"type": "number"}
+  "choices": {"type": "array", "items": {"type": "number"}}
   "mode": {"type": "string", "enum": ["observe", "approve", "act"]}
   "affects": {"type": "object", "items": {"type": "string", "enum": ["raises", "lowers"]}}
   "responds_in_s": {"type": "number", "minimum": 0, "maximum": 3600}
   "prefer": {"type": "string", "enum": ["lower", "higher"]}
+  "get": {"type": "object", "table": "GetSettings"}
+  "set": {"type": "object", "table": "SetSettings"}
 PlantSettings:
-  "kind": {"type": "string", "enum": ["embedded", "http", "replay", "fleet"]}
+  "kind": {"type": "string", "enum": ["embedded", "http", "program", "replay", "fleet"]}
   "mode": {"type": "string", "enum": ["observe", "approve", "act"]}
   "url": {"type": "string"}
   "recording": {"type": "string", "minLength": 1}
@@ -314,6 +325,13 @@ ServiceSettings:
 ServiceSignal:
   "slower_by_s": {"type": "number", "minimum": 0}
   "worse_by": {"type": "number", "exclusiveMinimum": 0}
+SetSettings:
+  "command": {"type": "array", "items": {"type": "string"}}
+  "input": {"type": "string"}
+  "file": {"type": "string"}
+  "line": {"type": "string"}
+  "reload": {"type": "array", "items": {"type": "string"}}
+  "timeout_s": {"type": "number", "maximum": 300, "exclusiveMinimum": 0}
 SignalSettings:
   "bad": {"type": "string"}
   "of": {"type": "string"}

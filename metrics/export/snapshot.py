@@ -59,6 +59,23 @@ class NodeSample:
 
 
 @dataclass(frozen=True, slots=True)
+class SearchSample:
+    """The search of one group of parameters, as texts.
+
+    Attributes:
+        kpis: the names of those that it holds within their limits.
+        parameters: its parameters with their values, and the owner's where these differ.
+        activity: what it is doing.
+        receipt: what it has cost and gained; "" before its first trial.
+    """
+
+    kpis: str
+    parameters: str
+    activity: str
+    receipt: str
+
+
+@dataclass(frozen=True, slots=True)
 class ServiceSample:
     """One service of a fleet.
 
@@ -244,6 +261,8 @@ class ExportSnapshot:
         forecasts: the KPIs that drift towards their limits; None for a fleet, and without current measurements.
         scores: KPI to the detector's score.
         parameters: parameter to current value.
+        parameter_units: parameter and its unit, "" for none, to the size of that.
+        searches: one for each group of parameters.
         emission_tokens, burned_tokens: tokens minted and burned since the start; None for a plant without tokens.
         transactions: result to number since the start.
         nodes: status to number of nodes; empty for a plant without nodes.
@@ -309,6 +328,8 @@ class ExportSnapshot:
     kpi_limits: Mapping[tuple[str, str], float] = field(default_factory=dict)
     scores: Mapping[str, float] = field(default_factory=dict)
     parameters: Mapping[str, float] = field(default_factory=dict)
+    parameter_units: Mapping[tuple[str, str], float] = field(default_factory=dict)
+    searches: Sequence[SearchSample] = ()
     emission_tokens: float | None = 0.0
     burned_tokens: float | None = 0.0
     transactions: Mapping[str, float] = field(default_factory=dict)

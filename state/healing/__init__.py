@@ -2,22 +2,38 @@
 
 `declarations.py` has the KPIs and the parameters. `system.py` asks the strategies for a trial, and `governance.py`
 begins it. `runner.py` takes it through the stages of `trial.py`, and `verdict.py` judges it. `before_healing.py` judges
-all trials together. They are loaded only for a system that has parameters, and know no particular kind of system.
+all trials together. `groups.py` does all that for each of several programs. They are loaded only for a system
+that has parameters, and know no particular kind of system.
 """
 
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
+from enum import StrEnum
 from typing import Self
 
+from metrics.notation import PLAIN, Notation, as_json
 from metrics.parameters import Parameters
 from state.action import Refusal
 from state.governor_inputs import Assessed, Draft, Replied, Unmeasured
-from state.healing.declarations import Limits, Role, Tunable
+from state.healing.declarations import Group, Limits, Role, Tunable
 from state.nodes.guards.guards import Guard
 from state.nodes.isolation import Mode
 
 HOUR_S = 3600.0
+DELAY_MAX_S = 180.0  # before a step begins to show, unless the owner knows better
 TRIAL_APPROVAL = "trial_approval"  # the guard of a trial that only a person may begin
+
+
+class Activity(StrEnum):
+    """What the search is doing."""
+
+    WAITING = "waiting for measurements"
+    WATCHING = "watching the limits"
+    CONFIRMING = "waiting to see whether a breach lasts"
+    TRYING = "trying other values"
+    MEASURING = "measuring its best values"
+    SAVING_UP = "resting, since its budget is spent"
+    RESTING = "resting, with a limit broken"
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,6 +61,32 @@ class HealingPolicy:
     load: str = ""
     limits: Limits = field(default_factory=Limits)
     parameters: tuple[Tunable, ...] = ()
+    groups: tuple[Group, ...] = ()  # only if there are several
+    delay_factor: float = 1.0  # on the longest delay that the search allows for
+    response_ticks: int = 0  # after which any step has shown; 0 if that follows from `settle_ticks`
+
+    def group_of(self, names: Iterable[str]) -> str:
+        """The name of the first group with one of these parameters; "" if there are not several groups."""
+        names = set(names)
+        return next((group.name for group in self.groups if not group.parameters.isdisjoint(names)), "")
+
+    def of_group(self, name: str) -> Self:
+        """The policy for a group's parameters. It has the group's KPIs, and those that no parameter affects."""
+        others = [group for group in self.groups if group.name != name]
+        if len(others) == len(self.groups):
+            return self
+        kpis = (kpi for kpi in self.limits.own if not any(kpi.name in group.kpis for group in others))
+        parameters = (parameter for parameter in self.parameters if self.group_of([parameter.name]) == name)
+        return replace(self, limits=Limits(tuple(kpis)), parameters=tuple(parameters), groups=())
+
+    @property
+    def notations(self) -> dict[str, Notation]:
+        """How the values of the parameters are written, unless that is as plain numbers."""
+        return {parameter.name: parameter.notation for parameter in self.parameters if parameter.notation != PLAIN}
+
+    def notation_fields(self) -> dict[str, object]:
+        """The same for an event with values, so that the journal can be read without the configuration."""
+        return {"notations": as_json(self.notations)} if self.notations else {}
 
     @property
     def known_names(self) -> set[str]:
@@ -159,3 +201,7 @@ class Trials:
 
     def reconcile(self, draft: Draft, now_received_s: float, cause: str) -> None:
         """After a restart, or another `cause`, roll an open trial back."""
+
+    def activities(self) -> Mapping[str, Activity]:
+        """What the search is doing, by the name of each group of parameters."""
+        return {}

@@ -5,12 +5,13 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from enum import Enum, auto
 from functools import cached_property
-from typing import Self
+from typing import NamedTuple, Self
 
 import numpy as np
 
 from metrics.assessment import Assessment
 from metrics.kpi import Limit, Side
+from metrics.notation import PLAIN, Notation
 from metrics.observation import Floats
 from state.nodes.isolation import Mode
 
@@ -173,6 +174,9 @@ class Tunable:
         responds_in_s: how long a change takes to show, if its owner knows that.
         prefer: 1 if a higher value is cheaper, -1 if a lower one is, and otherwise 0.
         floor: the search goes no lower.
+        granularity: the search sets only multiples of it; 0 for any value.
+        choices: its only values, ascending; then `step` counts them.
+        notation: how its values are written.
     """
 
     name: str
@@ -188,15 +192,24 @@ class Tunable:
     responds_in_s: float | None = None
     prefer: int = 0
     floor: float = -math.inf
+    granularity: float = 0.0
+    choices: tuple[float, ...] = ()
+    notation: Notation = PLAIN
 
     @classmethod
-    def declared(cls, name: str, low: float, high: float, *, is_whole: bool = False) -> Self:
+    def of_choices(cls, name: str, choices: Sequence[float]) -> Self:
+        """An owner's parameter that has only these values, which are ascending."""
+        return cls(name, choices[0], choices[-1], max(1.0, len(choices) / RANGE_STEPS_MIN), choices=tuple(choices))
+
+    @classmethod
+    def declared(cls, name: str, low: float, high: float, *, is_whole: bool = False, granularity: float = 0.0) -> Self:
         """An owner's parameter, of which only the range is known."""
         if low > 0.0 and high >= LOGARITHMIC_RATIO * low:
             span = math.log(high / low)
             step = min(max(math.log(STEP_FACTOR), span / RANGE_STEPS_MAX), span / RANGE_STEPS_MIN)
-            return cls(name, low, high, step, is_logarithmic=True, is_whole=is_whole)
-        return cls(name, low, high, max((high - low) / RANGE_STEPS_MIN, float(is_whole)), is_whole=is_whole)
+            return cls(name, low, high, step, is_logarithmic=True, is_whole=is_whole, granularity=granularity)
+        step = max((high - low) / RANGE_STEPS_MIN, float(is_whole), granularity)
+        return cls(name, low, high, step, is_whole=is_whole, granularity=granularity)
 
     @property
     def decimals(self) -> int:
@@ -206,11 +219,27 @@ class Tunable:
 
     def position(self, value: float) -> float:
         """A value in usual steps."""
+        if self.choices:
+            return float(np.interp(value, self.choices, range(len(self.choices)))) / self.step
         return (math.log(value if value > 0.0 else self.low) if self.is_logarithmic else value) / self.step
 
     def moved(self, value: float, steps: float) -> float:
         """The value after so many usual steps, whatever the range."""
+        if self.choices:
+            return float(np.interp((self.position(value) + steps) * self.step, range(len(self.choices)), self.choices))
         return value * math.exp(steps * self.step) if self.is_logarithmic else value + steps * self.step
+
+    def rounded(self, exact: float, start: float, *, is_upward: bool) -> float:
+        """The end of a step from `start`: no further than `exact`, but at least the next value that it may have."""
+        sign = 1.0 if is_upward else -1.0
+        if self.choices:
+            ahead = [choice for choice in self.choices[:: int(sign)] if sign * choice > sign * start] or [start]
+            return next((choice for choice in reversed(ahead) if round(sign * (exact - choice), 9) >= 0), ahead[0])
+        if unit := self.granularity or float(self.is_whole):
+            count = max(math.floor(sign * exact / unit + 1e-6), math.floor(sign * start / unit + 1e-6) + 1)
+            return round(sign * count * unit, 12) or 0.0
+        scale = 10.0**self.decimals
+        return sign * max(sign * start, math.floor(sign * exact * scale + 1e-6) / scale) or 0.0
 
     def clamped(self, value: float) -> float:
         """The nearest value that the parameter may have."""
@@ -220,6 +249,34 @@ class Tunable:
         """Why the parameter must not have this value, which is None if the system shows none; "" if it may."""
         if value is None:
             return f"{self.name} is missing among the system's parameters"
+        text = self.notation.text
+        if self.choices and value not in self.choices:
+            return f"{self.name} = {text(value)} is none of its choices, {', '.join(map(text, self.choices))}"
         if not self.low <= value <= self.high:
-            return f"{self.name} = {value:g} is outside its range of {self.low:g} to {self.high:g}"
-        return f"{self.name} = {value:g} is no whole number" if self.is_whole and value != round(value) else ""
+            return f"{self.name} = {text(value)} is outside its range of {text(self.low)} to {text(self.high)}"
+        return f"{self.name} = {text(value)} is no whole number" if self.is_whole and value != round(value) else ""
+
+
+class Group(NamedTuple):
+    """Parameters with the KPIs that they affect, and that no other parameter does; usually those of one program."""
+
+    parameters: frozenset[str]
+    kpis: frozenset[str]
+
+    @property
+    def name(self) -> str:
+        """Its name in the journal."""
+        return min(self.parameters)
+
+
+def groups_of(parameters: Sequence[Tunable]) -> tuple[Group, ...]:
+    """The groups by `affects`, if there are several. A parameter without it may affect any KPI, and joins them all."""
+    groups: list[Group] = []
+    for parameter in parameters:
+        if not parameter.affects:
+            return ()
+        joined = [group for group in groups if not group.kpis.isdisjoint(parameter.affects)]
+        names = frozenset([parameter.name]).union(*(group.parameters for group in joined))
+        kpis = frozenset(parameter.affects).union(*(group.kpis for group in joined))
+        groups = [*(group for group in groups if group not in joined), Group(names, kpis)]
+    return tuple(groups) if len(groups) > 1 else ()

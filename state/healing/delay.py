@@ -19,7 +19,7 @@ CLEAR_SHARE = 0.6  # the smaller of two violations that clearly differ is at mos
 
 def response_ticks_max(policy: HealingPolicy) -> int:
     """The ticks after which even the latest response that IACE looks for has shown."""
-    return round(LATEST_FACTOR * policy.settle_ticks)
+    return policy.response_ticks or round(LATEST_FACTOR * policy.settle_ticks)
 
 
 class Delay:

@@ -1,14 +1,14 @@
 """Begins the trials of one system, passes the ticks to the open one, and pauses healing when it cannot help."""
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager
 
 from metrics.parameters import Parameters
 from state.action import RESTART, Refusal, Reply
 from state.governor_inputs import Assessed, Draft, Replied, Unmeasured, known
-from state.healing import Change, Trials, other_writers, silence
+from state.healing import Activity, Change, Trials, other_writers, silence
 from state.healing.failed_rollback import RollbackRepeater
-from state.healing.runner import TrialRunner
+from state.healing.runner import STEP_KEY, TrialRunner
 from state.healing.strategies.restore import WORSE
 from state.healing.strategy import Need
 from state.healing.system import HealedSystem
@@ -35,6 +35,7 @@ class TrialGovernance(Trials):
         self._cadence = silence.Cadence(system.policy)
         self._repeater = RollbackRepeater()
         self._idle_ticks = 0
+        self._refusal = ""  # the system's reason, if it has refused the latest step
         self._observation_count = 0  # since the system was reached
 
     def count(self, tick: Assessed, *, doubted: bool = False) -> None:
@@ -57,6 +58,8 @@ class TrialGovernance(Trials):
             if runner is not None:
                 runner.replied(draft, replied)
             is_rollback = runner is None or runner.trial.stage not in UNDECIDED
+        if replied.key.startswith(STEP_KEY):
+            self._refusal = replied.reason if replied.reply is Reply.REFUSED else ""
         if replied.reply is Reply.APPLIED and is_rollback:
             self._repeater.note_acceptance()
 
@@ -68,7 +71,7 @@ class TrialGovernance(Trials):
             if kpis := self._system.measurements.kpis:
                 self._system.delay.count(float(self._policy.limits.violation(kpis)), on_trial=runner is not None)
             if not self._dry_run:
-                silence.review(draft, tick, self._system.measurements.known)
+                silence.review(draft, tick, self._system.measurements.known, self._policy)
             if runner is None and not self._dry_run:
                 other_writers.note_reset(draft, self._policy, self._present or {})
                 self._repeater.advance(draft, self._present, tick.assessment.received_s)
@@ -177,6 +180,10 @@ class TrialGovernance(Trials):
             if runner is not None:
                 runner.reconcile(draft, now_received_s, cause)
 
+    def activities(self) -> Mapping[str, Activity]:
+        """What the search is doing."""
+        return {"": self._system.search.activity}
+
     @contextmanager
     def _open_trial(self, draft: Draft) -> Iterator[TrialRunner | None]:
         """Yield the runner of the open trial, and afterwards tell the strategies what was recorded meanwhile."""
@@ -242,7 +249,7 @@ class TrialGovernance(Trials):
         draft.record(
             EventKind.TRIAL_STARTED,
             trial=state.trials + 1,
-            key=f"apply-{state.actions + 1}",
+            key=f"{STEP_KEY}{state.actions + 1}",
             **{"from": tick.parameters.as_dict()},
             to=change.parameters.as_dict(),
             direction=change.direction,
@@ -253,6 +260,7 @@ class TrialGovernance(Trials):
             healing=system.before.at_start(state, draft.now_s),
             **known(proposal=need.proposal),
             **draft.on_clock(sent=0),
+            **policy.notation_fields(),
         )
         trial = OpenTrial(state.open_trial(), system.before.own_fall())
         system.delay.note_trial(baseline["violation"])
@@ -273,8 +281,8 @@ class TrialGovernance(Trials):
                 draft,
                 reason=f"the system has accepted parameters, but has not shown them within {pending.timeout_s:g} s; "
                 "if it needs longer, raise healing.verify_s",
-                remedy="check that PUT /parameters takes effect, and that nothing else sets the values back; set "
-                "healing.verify_s above its delay",
+                remedy="check that setting a parameter takes effect, and that nothing else sets the values back; "
+                "set healing.verify_s above its delay",
                 unseen=True,
             )
         elif draft.state.failed_trials >= self._policy.trials_max:
@@ -285,6 +293,9 @@ class TrialGovernance(Trials):
         """Report that healing cannot restore the limits. The search pauses; a model may still find better values."""
         if other_writers.recent_resets(draft.state, self._policy, draft.now_s) >= other_writers.RESETS_MAX:
             self._pause(draft, reason=other_writers.REASON, remedy=other_writers.REMEDY)
+        elif self._refusal:
+            remedy = "mend what the refusal names, or narrow the range of that parameter"
+            self._pause(draft, reason=f"{reason}; the latest step has failed: {self._refusal}", remedy=remedy)
         else:
             self._pause(draft, reason=reason, **self._system.explanation(tick))
 

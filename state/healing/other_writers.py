@@ -31,7 +31,7 @@ def note_reset(
     if values and state.healing is not None:
         is_close = replaced is not None or draft.now_s - (state.healing.changed_s or 0.0) <= CLOSE_S
         resets = recent_resets(state, policy, draft.now_s) + 1 if is_close else 0
-        draft.record(EventKind.PARAMETERS_RESET, values=values, resets=resets)
+        draft.record(EventKind.PARAMETERS_RESET, values=values, resets=resets, **policy.notation_fields())
 
 
 def recent_resets(state: DurableState, policy: HealingPolicy, now_s: float) -> int:

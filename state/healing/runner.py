@@ -36,6 +36,7 @@ FADING_FACTOR = 2  # wait for the effect of a trial to fade, as a multiple of th
 REPLACED_TICKS = 2  # consecutive ticks with other values than those on trial, which others must have set
 DEADLINE_TICKS = 3600  # of at least a second; a search on a late system with many parameters needs half of that
 RETURN_FACTOR = 4.0  # KPIs have so many times as long to return after a step back as they may be missing after a step
+STEP_KEY = "apply-"  # begins the idempotency key of a step
 REPLACED = "other parameters were set during the trial; they are kept"
 OVERTAKEN = "somebody else has set parameters, which a pending write of IACE would replace; they are written again"
 BLIND = "the KPIs were unknown for too long"
@@ -256,9 +257,9 @@ class TrialRunner:
     def _take_step(self, draft: Draft, parameters: Parameters, reason: str) -> None:
         """Journal and apply further values."""
         trial = self.trial
-        values = {"from": trial.proposed.as_dict(), "to": parameters.as_dict()}
+        values = {"from": trial.proposed.as_dict(), "to": parameters.as_dict(), **self._policy.notation_fields()}
         learned = known(healing=self.strategy.findings(trial) or None)
-        key = f"apply-{draft.state.actions + 1}"
+        key = f"{STEP_KEY}{draft.state.actions + 1}"
         self._note_step(draft, trial.proposed, parameters)
         trial.record(
             draft, EventKind.TRIAL_STEERED, key=key, reason=reason, **values, **learned, **draft.on_clock(sent=0)
@@ -284,7 +285,7 @@ class TrialRunner:
         written = trial.proposed
         altered = {name: value for name, value in writes.shown.items() if value != written[name]}
         shown = known(shown=dict(writes.shown) if altered else None, late=writes.pending.has_lagged or None)
-        trial.record(draft, EventKind.TRIAL_APPLIED, **shown)
+        trial.record(draft, EventKind.TRIAL_APPLIED, **shown, **(self._policy.notation_fields() if altered else {}))
         writes.note_read_back(is_altered=bool(altered))
         trial.readings += 1
         trial.ticks = 0

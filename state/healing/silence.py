@@ -120,7 +120,7 @@ def note_vanished(draft: Draft, trial: int, kpis: Sequence[str], bounds: Bounds)
     )
 
 
-def review(draft: Draft, tick: Assessed, known_kpis: Mapping[str, float]) -> None:
+def review(draft: Draft, tick: Assessed, known_kpis: Mapping[str, float], policy: HealingPolicy) -> None:
     """Once vanished KPIs have returned, or have had the time to, record whether the step was the cause."""
     record = draft.state.healing
     if record is None or (vanished := record.vanished) is None:
@@ -145,6 +145,7 @@ def review(draft: Draft, tick: Assessed, known_kpis: Mapping[str, float]) -> Non
         lowest={**earlier.lowest, **bounds.lowest},
         highest={**earlier.highest, **bounds.highest},
         for_s=for_s,
+        **policy.notation_fields(),
     )
 
 

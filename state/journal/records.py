@@ -7,7 +7,8 @@ known: a plant's seconds may be longer or shorter than real ones, and stand stil
 
 import json
 import math
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from dataclasses import asdict, dataclass, field, fields
 from enum import StrEnum
 from typing import Any, NewType, Self, TypedDict
@@ -738,6 +739,23 @@ class HealingRecord:
     bounded_until_s: float | None = None
 
 
+@dataclass(slots=True)
+class GroupState:
+    """The trials of one group of parameters. `DurableState` describes the fields, and has those of the group ""."""
+
+    trial: Trial | None = None
+    failed_rollback: Trial | None = None
+    healing: HealingRecord | None = None
+    failed_trials: int = 0
+    exhaustions: int = 0
+    exhausted_until_s: float = 0.0
+    trial_tokens: float | None = None
+    trial_tokens_at_s: float = 0.0
+    last_direction: str = ""
+    last_kept: bool = False
+
+
+HEALING_GROUP = "healing_group"  # in the data of an event that concerns one of several groups
 STATE_VERSION = 14  # of the fields and the effect of events; snapshots of other versions cannot be compared
 
 
@@ -790,6 +808,7 @@ class DurableState:
         hosts: the bad nodes of Kubernetes, by name.
         stages: the stage of each node that is not simply serving, by name; read it with `stage_of`.
         retired: the names that a QECS cluster still lists, although other nodes have taken their place.
+        groups: the trials of each group of parameters, if there are several; see `selected`.
     """
 
     machine: PhaseMachine
@@ -837,6 +856,7 @@ class DurableState:
     healing: HealingRecord | None = None
     retired: set[str] = field(default_factory=set)
     failed_rollback: Trial | None = None
+    groups: dict[str, GroupState] = field(default_factory=dict)
 
     @property
     def phase(self) -> Phase:
@@ -846,7 +866,60 @@ class DurableState:
     @property
     def is_repairing(self) -> bool:
         """Whether the phase is HEALING because of a repair, in which nodes are governed as usual."""
-        return self.phase is Phase.HEALING and self.trial is None
+        return self.phase is Phase.HEALING and not self.open_trials
+
+    @property
+    def is_governing(self) -> bool:
+        """Whether the phase is GOVERNING, or HEALING in the course of it."""
+        return Phase.GOVERNING is (self.machine.came_from if self.phase is Phase.HEALING else self.phase)
+
+    @property
+    def all_groups(self) -> list[Self | GroupState]:
+        """The trials of every group of parameters."""
+        return [self, *self.groups.values()]
+
+    @property
+    def open_trials(self) -> list[Trial]:
+        """The open trials of all groups."""
+        return [group.trial for group in self.all_groups if group.trial is not None]
+
+    @property
+    def unverified_trials(self) -> list[Trial]:
+        """The trials whose values may apply: the open ones, and those whose rollback has failed."""
+        return [trial for group in self.all_groups if (trial := group.trial or group.failed_rollback) is not None]
+
+    @property
+    def healing_records(self) -> list[HealingRecord]:
+        """The records of all groups that have had a trial."""
+        return [group.healing for group in self.all_groups if group.healing is not None]
+
+    def record_of(self, group: str) -> HealingRecord | None:
+        """The record of one group, while none is selected."""
+        return self.groups.get(group, GroupState()).healing if group else self.healing
+
+    @contextmanager
+    def selected(self, group: str) -> Iterator[None]:
+        """Let `trial` and the other fields of `GroupState` be those of a group meanwhile. It must not be nested.
+
+        So the rules of a trial are written once, as for a system with a single group.
+        """
+        if not group:
+            yield
+            return
+        record = self.groups.setdefault(group, GroupState())
+        self._swap(record)
+        try:
+            yield
+        finally:
+            self._swap(record)
+            if record == GroupState():  # only events may change the state
+                del self.groups[group]
+
+    def _swap(self, record: GroupState) -> None:
+        for name in GroupState.__slots__:
+            own = getattr(self, name)
+            setattr(self, name, getattr(record, name))
+            setattr(record, name, own)
 
     def open_trial(self) -> Trial:
         """The open trial; `KeyError` without one."""
@@ -889,6 +962,7 @@ class DurableState:
             "stages",
             "retired",
             "failed_rollback",
+            "groups",
         ):
             if not values[name]:  # added since version 4, and omitted so that older journals give the same bytes
                 del values[name]

@@ -55,12 +55,17 @@ def apply(state: DurableState, event: Event, *, follows_gap: bool = False) -> Se
     """
     if event.is_echo:
         return ()
+    if group := event.data.get(records.HEALING_GROUP):
+        with state.selected(group):
+            data = {name: value for name, value in event.data.items() if name != records.HEALING_GROUP}
+            return apply(state, replace(event, data=data), follows_gap=follows_gap)
     if event.kind in TRIGGERS:
         facts = Facts(
             coherent=event.data.get("exit_code") == 0,
             held=state.safe_mode is not None,
             in_flight=bool(state.intents),
-            repairing=state.trial is None,
+            repairing=not state.open_trials,
+            other_trial=any(trial is not state.trial for trial in state.open_trials),
             overruled=state.safe_mode_cause in DOUBTS
             and (event.data.get("by", POLICY) != POLICY or "outage" in event.data),
         )
@@ -506,7 +511,8 @@ def _resumed(state: DurableState, event: Event) -> None:
         state.pause = None
     else:
         state.safe_mode = state.safe_mode_cause = None
-        state.failed_rollback = None  # whoever ends SAFE_MODE accepts the present values
+        for group in state.all_groups:
+            group.failed_rollback = None  # whoever ends SAFE_MODE accepts the present values
     state.last_disturbance_s = event.at_s
 
 

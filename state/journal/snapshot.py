@@ -7,7 +7,7 @@ from functools import cache
 from operator import attrgetter
 from typing import Any
 
-from state.journal.records import DurableState, ServiceRecord
+from state.journal.records import DurableState, GroupState, ServiceRecord
 
 
 def snapshot_of(state: DurableState) -> DurableState:
@@ -27,8 +27,8 @@ def _copied(value: Any) -> Any:  # noqa: ANN401 - records, and what they hold
     if not hasattr(value, "__dataclass_fields__"):
         return value
     values = _values_getter(value.__class__)(value)
-    if isinstance(value, ServiceRecord):  # it contains records
-        return ServiceRecord(*map(_copied, values))
+    if isinstance(value, ServiceRecord | GroupState):  # these contain records
+        return type(value)(*map(_copied, values))
     return type(value)(*values)
 
 

@@ -28,6 +28,7 @@ class Guard(StrEnum):
     IN_FLIGHT = "in_flight"
     OVERRULED = "overruled"
     REPAIRING = "repairing"  # HEALING has no parameter trial
+    OTHER_TRIAL = "other_trial"  # another group of parameters has an open trial
     CAME_FROM = "came_from_there"  # the destination is the interrupted phase
     COHERENT = "coherent_outcome"
     DISSONANT = "dissonant_outcome"
@@ -83,6 +84,7 @@ TABLE: tuple[Row, ...] = (
     Row(P.HEALING, E.RESTORATION_INTENDED, Guard.AS_DAEMON, P.HEALING),
     Row(P.GOVERNING, E.TRIAL_STARTED, Guard.ALWAYS, P.HEALING),
     Row(P.PHASE_IV, E.TRIAL_STARTED, Guard.ALWAYS, P.HEALING),
+    *(Row(P.HEALING, event, Guard.OTHER_TRIAL, P.HEALING) for event in (E.TRIAL_STARTED, *_TRIAL_ENDS)),
     *(Row(P.HEALING, end, Guard.CAME_FROM, phase) for end in _TRIAL_ENDS for phase in (P.GOVERNING, P.PHASE_IV)),
     *_safe_mode_rows(P.PHASE_I, E.INVARIANT_BREACHED),
     *_safe_mode_rows(P.PHASE_II, E.INVARIANT_BREACHED),
@@ -99,6 +101,7 @@ TABLE: tuple[Row, ...] = (
     *_safe_mode_rows(P.SAFE_MODE, E.PHASE_PASSED),
     # What was in flight when SAFE_MODE began is still read back there.
     *_safe_mode_rows(P.SAFE_MODE, E.ISOLATION_FAILED, E.TRIAL_ROLLED_BACK, E.ROLLBACK_FAILED, E.INVARIANT_BREACHED),
+    *_safe_mode_rows(P.SAFE_MODE, E.TRIAL_KEPT),  # if the rollback of another group has led there
     # In these phases the policy isolates no node, and renews the time limits of isolated ones.
     *(Row(phase, E.RENEWAL_INTENDED, Guard.ALWAYS, phase) for phase in (P.SAFE_MODE, P.HEALING, P.PHASE_IV)),
     # Doubtful evidence holds the policy, but not operators: the hold continues while their action is executed.
@@ -132,6 +135,7 @@ class Facts:
         held: there is a reason for SAFE_MODE.
         in_flight: an action on a node is not verified yet.
         repairing: no parameter trial is open.
+        other_trial: a trial is open besides that of the event's group of parameters.
         overruled: a person orders it, and only doubts about the evidence hold SAFE_MODE.
     """
 
@@ -140,6 +144,7 @@ class Facts:
     in_flight: bool = False
     overruled: bool = False
     repairing: bool = False
+    other_trial: bool = False
 
 
 _NO_FACTS = Facts()
@@ -206,6 +211,7 @@ _HOLDS: Mapping[Guard, Callable[[PhaseMachine], bool]] = {
     Guard.IN_FLIGHT: lambda machine: machine.facts.in_flight,
     Guard.OVERRULED: lambda machine: machine.facts.overruled,
     Guard.REPAIRING: lambda machine: machine.facts.repairing,
+    Guard.OTHER_TRIAL: lambda machine: machine.facts.other_trial,
     Guard.COHERENT: lambda machine: machine.facts.coherent,
     Guard.DISSONANT: lambda machine: not machine.facts.coherent,
 }

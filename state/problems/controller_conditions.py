@@ -336,8 +336,8 @@ def _rollback_failed(now: LiveStatus) -> Matches:
 
 
 def _silencing_step(now: LiveStatus) -> Matches:
-    record = now.status.durable.healing
-    since_s = None if record is None or record.bounded_s is None else now.status.unix_s(record.bounded_s)
+    bounded_s = [record.bounded_s for record in now.status.durable.healing_records if record.bounded_s is not None]
+    since_s = now.status.unix_s(max(bounded_s)) if bounded_s else None
     return _when(since_s is not None and now.read_s - since_s < _ROLLBACK_WINDOW_S, since_s=since_s)
 
 

@@ -64,4 +64,4 @@ class _KpiPlant(Plant):
         return self._server.parameters
 
     def apply(self, parameters: Parameters, **_) -> None:
-        self._server.parameters = parameters
+        self._server.parameters |= parameters

@@ -113,4 +113,4 @@ class _Adapter(Plant):
         return Parameters.of(self._system.values)
 
     def apply(self, parameters: Parameters, **_) -> None:
-        self._system.values = parameters.as_dict()
+        self._system.values = self._system.values | parameters.as_dict()

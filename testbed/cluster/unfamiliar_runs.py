@@ -144,7 +144,7 @@ class _Adapter(Plant):
         return Parameters(**self._cluster.values)
 
     def apply(self, parameters: Parameters, **_) -> None:
-        self._cluster.values = parameters.as_dict()
+        self._cluster.values = self._cluster.values | parameters.as_dict()
 
     def isolated(self) -> frozenset[str]:
         return frozenset(name for name, node in self._cluster.nodes.listed.items() if node.isolated_until is not None)

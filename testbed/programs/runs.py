@@ -62,7 +62,7 @@ class _Adapter(Plant):
         return Parameters.of(self._case.values)
 
     def apply(self, parameters: Parameters, **_) -> None:
-        self._case.values = parameters.as_dict()
+        self._case.values = self._case.values | parameters.as_dict()
 
 
 class Score(NamedTuple):

@@ -65,7 +65,8 @@ def test_refusals_explain_themselves():
     machine = PhaseMachine(daemon=False)
     assert str(machine.fire(E.TRIAL_KEPT)) == "TRIAL_KEPT is not allowed in IDLE"
     machine = PhaseMachine(daemon=False, phase=Phase.HEALING, came_from=Phase.IDLE)
-    assert str(machine.fire(E.TRIAL_KEPT)) == "TRIAL_KEPT in HEALING was refused by came_from_there, came_from_there"
+    guards = "other_trial, came_from_there, came_from_there"
+    assert str(machine.fire(E.TRIAL_KEPT)) == f"TRIAL_KEPT in HEALING was refused by {guards}"
 
 
 def accepting_guards(*, daemon, facts):

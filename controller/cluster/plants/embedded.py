@@ -167,7 +167,7 @@ class EmbeddedPlant(Plant):
         """Apply parameters, from the next tick on; on trial until they are kept or the controller's lease ends."""
         action = f"to apply {parameters}"
         with _as_plant_errors(action):
-            values = qecs_parameters.Parameters.from_dict(parameters.as_dict())
+            values = qecs_parameters.Parameters.from_dict((self.parameters() | parameters).as_dict())
         self._write(action, key, epoch, self.host.apply, values, epoch, trial=trial)
 
     def keep_trial(self, *, key: str, epoch: int) -> None:

@@ -244,12 +244,14 @@ class ProgramFeed(TimestampFeed):
     """
 
     has_qecs_kpis = False
+    _has_status = False  # whether it has that route, which may have further KPIs
 
     def connect(self, ends_s: float) -> float:
-        """Check that the server has both routes; returns its timestamp."""
+        """Check that the server has the route of the KPIs; returns its timestamp."""
         kpis = self._require(contract.PROGRAM_KPIS, ends_s)
-        status = self._require(contract.PROGRAM_STATUS, ends_s)
-        names = {name for members in _members(kpis, status, status.system_metrics) for name in members}
+        status = self._client.find(contract.PROGRAM_STATUS, ends_s)
+        self._has_status = status is not None
+        names = {name for members in _members(kpis, status, status and status.system_metrics) for name in members}
         self.has_qecs_kpis = not names.difference(self._own_kpis).isdisjoint(contract.KPI_NAMES)
         return kpis.timestamp
 
@@ -258,8 +260,8 @@ class ProgramFeed(TimestampFeed):
         kpis = self._client.ask(contract.PROGRAM_KPIS, ends_s)
         if not self._is_new(kpis.timestamp):
             return ()
-        status = self._client.ask(contract.PROGRAM_STATUS, ends_s)
-        return (self._next_observation(kpis.timestamp, {}, kpis, status, status.system_metrics),)
+        status = self._client.ask(contract.PROGRAM_STATUS, ends_s) if self._has_status else None
+        return (self._next_observation(kpis.timestamp, {}, kpis, status, status and status.system_metrics),)
 
 
 def _declared_kpis(

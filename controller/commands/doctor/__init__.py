@@ -56,7 +56,7 @@ def _irrelevant_checks(doctor: Doctor) -> set[str]:
     """The checks that the text leaves out, since they are about something that this installation does not have."""
     plant = doctor.config.plant
     names = set() if doctor.config.repair_steps else {"repair"}
-    if plant.kind == "http":
+    if plant.kind in ("http", "program"):
         names |= {name for name in CHECKS if name.startswith("fleet.")}
     if plant.kind != "fleet":
         return names

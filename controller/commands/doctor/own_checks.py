@@ -259,7 +259,7 @@ def check_grafana(doctor: Doctor) -> str:
 def check_clock(doctor: Doctor) -> str:
     """Compare this machine's clock with those of the servers."""
     addresses = {
-        "the governed system": doctor.config.plant.url if doctor.config.plant.kind == "http" else None,
+        "the governed system": doctor.config.plant.url if doctor.config.plant.kind in ("http", "program") else None,
         "InfluxDB": doctor.config.influxdb.url,
         "Prometheus": doctor.options.prometheus,
         "Grafana": doctor.options.grafana,

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 from rich.console import Group, RenderableType
 
 from controller.commands.tables import line, problem_report, section, styled, when
+from metrics.notation import Notation
 from metrics.number_text import counted, quantity
 
 if TYPE_CHECKING:
@@ -33,13 +34,14 @@ def report(document: ProblemReportFields) -> RenderableType:
 
 def parameter_lines(parameter: ExplainedParameterFields) -> Iterator[RenderableType]:
     """A parameter: its values, what IACE may do with it, why it holds back, and its latest trials."""
-    value = "unknown" if parameter["value"] is None else f"{parameter['value']:.15g}"
+    text = Notation.of_json(parameter["notation"]).text
+    value = "unknown" if parameter["value"] is None else text(parameter["value"])
     origin = "" if parameter["value"] is None else " (your value)"
     if parameter["usual"] is not None:
-        origin = f" ({'on trial' if parameter['is_on_trial'] else 'healed'}; your value is {parameter['usual']:.15g})"
+        origin = f" ({'on trial' if parameter['is_on_trial'] else 'healed'}; your value is {text(parameter['usual'])})"
     yield styled(f"{parameter['name']} = {value}{origin}", "bold")
     whole = ", whole numbers" if parameter["whole"] else ""
-    yield line(f"range: {parameter['min']:.15g} to {parameter['max']:.15g}{whole}")
+    yield line(f"range: {text(parameter['min'])} to {text(parameter['max'])}{whole}")
     yield line(f"mode {parameter['mode']}: {_MODES[parameter['mode']]}")
     yield from section("why IACE does not change it now", parameter["held_back"])
     yield styled("its latest trials", "bold")
@@ -48,7 +50,7 @@ def parameter_lines(parameter: ExplainedParameterFields) -> Iterator[RenderableT
 
 def _trial_lines(trials: Sequence[ReportedTrialFields]) -> Iterator[RenderableType]:
     for trial in trials:
-        values = ", ".join(map(_before_after, trial["parameters"])) or "back at the values before it"
+        values = trial["change"] or "back at the values before it"
         outcome = trial["outcome"].replace("_", " ")
         yield line(f"trial {trial['trial']} at {when(trial, 'started')}, {outcome}: {values}")
         yield line(f"why: {trial['reason']}", indent=4)

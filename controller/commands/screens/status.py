@@ -21,11 +21,11 @@ from controller.runtime.suggestions import joined
 from controller.runtime.system_names import PROGRAM
 from controller.views.alerting.alerts import dated, refusal
 from controller.views.report.event_text import (
-    assignments,
     headline,
     named,
     vocabulary,
 )
+from metrics.notation import Notation
 from metrics.number_text import counted
 from metrics.parameters import PARAMETER_BOUNDS
 from metrics.shell_text import iace_command
@@ -119,17 +119,26 @@ def _problem_lines(problems: Sequence[ProblemFields]) -> Iterator[RenderableType
 
 
 def _parameters(state: StateFields) -> Iterator[str]:
-    """The parameters that are healed, the owner's own, or not left to IACE, as lines that the owner can commit."""
+    """The parameters that are healed, the owner's own, or not left to IACE, as lines that the owner can commit.
+
+    Each search follows its parameters.
+    """
     built_in = () if state.get("system") == PROGRAM else PARAMETER_BOUNDS
+    lines = {}
     for tunable in state.get("tunables") or ():
         name, value, usual = tunable["name"], tunable["value"], tunable["usual"]
         if value is None or (usual is None and name in built_in and tunable["mode"] == "act"):
             continue
-        healed = "" if usual is None else f"healed, yours was {usual:.15g}; "
-        limits = f"{tunable['min']:.15g} to {tunable['max']:.15g}"
-        yield f"{assignments({name: value})}  # {healed}{limits}, mode {tunable['mode']}"
-    if receipt := state.get("receipt"):
-        yield f"# {receipt}"
+        text = Notation.of_json(tunable["notation"]).text
+        healed = "" if usual is None else f"healed, yours was {text(usual)}; "
+        limits = f"{text(tunable['min'])} to {text(tunable['max'])}"
+        lines[name] = f"{name} = {text(value)}  # {healed}{limits}, mode {tunable['mode']}"
+    for search in state.get("searches") or ():
+        yield from (lines.pop(name) for name in search["parameters"] if name in lines)
+        yield f"# for {', '.join(search['kpis'])}: {search['activity']}"
+        if search["receipt"]:
+            yield f"# {search['receipt']}"
+    yield from lines.values()
 
 
 def _unchecked(state: StateFields) -> Iterator[str]:

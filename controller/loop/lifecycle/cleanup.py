@@ -67,8 +67,9 @@ class Cleanup:
     def undo_tests(self, state: DurableState) -> Self:
         """Undo open probes and an open trial."""
         self.undo_probes(state)
-        if (trial := state.trial or state.failed_rollback) is not None:
-            self._attempt("parameters back to the last good value", self._roll_back, trial, "parameters")
+        for position, trial in enumerate(state.unverified_trials):
+            key = f"parameters{position or ''}"
+            self._attempt("parameters back to the last good value", self._roll_back, trial, key)
         return self
 
     def undo_probes(self, state: DurableState) -> Self:
@@ -123,7 +124,7 @@ def leftovers(data_dir: Path) -> list[Leftover]:
         state = replay(DurableState(PhaseMachine(daemon=False)), events)
         started = events[0].data if events else {}
         is_isolating = not state.phase.final and any(map(state.is_isolated, state.nodes))
-        is_open = state.probes or state.intents or state.trial or state.failed_rollback or is_isolating
+        is_open = state.probes or state.intents or state.unverified_trials or is_isolating
         if not is_open or not started.get("real_time"):  # a virtual plant has ended with its run
             settle_run(data_dir, number)
         else:

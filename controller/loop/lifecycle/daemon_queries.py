@@ -67,6 +67,7 @@ from controller.views.status.terms import explained_term
 from metrics.errors import IaceError
 from metrics.export.snapshot import ExportSnapshot
 from metrics.kpi import Kpi
+from metrics.notation import Notations
 from metrics.parameters import PARAMETER_BOUNDS
 from metrics.recent_requests import RecentRequests
 from metrics.shell_text import iace_command
@@ -553,7 +554,9 @@ class DaemonQueries(ABC):
             if not only or record.id in only:
                 content, damage = _read_proposal_file(record, self._directory / PROPOSALS)
                 document: ProposalFields = (
-                    json.loads(content) if content else _proposal_from_journal(record, damage, self.system)
+                    json.loads(content)
+                    if content
+                    else _proposal_from_journal(record, damage, self.system, self._status.healing.notations)
                 )
                 if record.over and record.approved_by:
                     document["outcome"] = outcome(record, document.get("expectation", {}))
@@ -648,13 +651,15 @@ def _read_proposal_file(record: ProposalRecord, directory: Path) -> tuple[bytes,
     return (content, None) if is_same else (b"", "its file has been changed since it was written")
 
 
-def _proposal_from_journal(record: ProposalRecord, damage: str | None, system: str) -> ProposalFields:
+def _proposal_from_journal(
+    record: ProposalRecord, damage: str | None, system: str, notations: Notations
+) -> ProposalFields:
     """A proposal with only the facts in the journal, because it has no file or a changed one."""
     settings = record.settings or {}
     parameters = record.parameters or {}
     previous = record.previous or {}
     if damage is None:
-        title = f"Try {changes(previous, parameters, system)}"
+        title = f"Try {changes(previous, parameters, system, notations)}"
         summary = f"Submitted by {record.approved_by}. IACE keeps the values if they help, or if the limits hold."
     else:
         title = damage[0].upper() + damage[1:]

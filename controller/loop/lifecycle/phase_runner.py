@@ -68,8 +68,8 @@ class PhaseRunner:
         self.abandon()
         session = self.session
         state = self.loop.governor.state
-        if state.trial is not None and not session.dry_run:
-            name = f"{session.run_id}/stop-{state.trial.number}"
+        if state.open_trials and not session.dry_run:
+            name = f"{session.run_id}/stop-{state.open_trials[0].number}"
             for text in cleanup.Cleanup(session.plant, state.epoch, name).undo_tests(state).messages:
                 session.console.say(text)
 

@@ -14,6 +14,7 @@ from pathlib import Path
 
 from controller.config.identification import identified
 from controller.config.loader import fingerprint
+from controller.config.pace import paced
 from controller.config.policies import assessor, governor_settings
 from controller.config.settings import Config
 from controller.loop.controller import LOST, Connection, Controller
@@ -140,6 +141,7 @@ class PlantConnection:
         self.next_epoch: Callable[[int], int] = lambda latest_epoch: latest_epoch + 1
         self._is_daemon = time is not None
         self._space = space
+        self._pace: PlantInfo | None = None  # of a plant that has found out how often it is measured
         self._bounded_plant: BoundedPlant | None = None
         self.controller = Controller(
             self.settings(job.config),
@@ -182,7 +184,7 @@ class PlantConnection:
             self.plant_clock = self.virtual
         elif self._is_daemon:
             # An adapter that hangs must not block the ticks or the shutdown.
-            self._bounded_plant = BoundedPlant(plant, self.job.config.plant.deadline_s)
+            self._bounded_plant = BoundedPlant(plant, self.system.action_deadline_s)
             plant = self._bounded_plant
         return MeteredPlant(plant, self.meter, self.clock)
 
@@ -219,6 +221,9 @@ class PlantConnection:
             ConfigInvalidError: the declared KPIs or parameters are impossible for that kind.
         """
         config = identified(config, info.system)
+        if info.windows_s:
+            self._pace = info
+            self.controller.configure(self.settings(config))
         if config.is_program == self.job.config.is_program:
             return config
         self.job = replace(self.job, config=self.job.config.as_program(is_program=config.is_program))
@@ -233,10 +238,22 @@ class PlantConnection:
         self.follower = self.system.make_follower(self._surroundings)
         return config
 
+    @property
+    def is_pace_outdated(self) -> bool:
+        """Whether the connected plant has found other intervals or windows since, as after its first scrapes."""
+        if self._pace is None:
+            return False
+        info = self.plant.info
+        return (info.interval_s, info.windows_s) != (self._pace.interval_s, self._pace.windows_s)
+
+    def paced(self, config: Config) -> Config:
+        """The configuration with defaults that suit the length of the plant's ticks."""
+        return config if self._pace is None else paced(config, self._pace.interval_s, self._pace.windows_s)
+
     def settings(self, config: Config) -> GovernorSettings:
         """The governor's settings, also those that the plant stores for its services."""
         return governor_settings(
-            config,
+            self.paced(config),
             dry_run=self.dry_run,
             daemon=self._is_daemon,
             repairs=True,
@@ -298,7 +315,7 @@ class PlantConnection:
     def watch_trial(self) -> None:
         """Take a trial back while the daemon cannot connect, because that needs only the plant's parameters."""
         state = self.governor.state
-        if not (state.trial or state.failed_rollback) or self.lease.refused_by:
+        if not state.unverified_trials or self.lease.refused_by:
             return
         if self.journal.noted(PLANT_NOTE) == self.system.plant_name:
             self.controller.watch_trial(self.plant, self.plant_clock, self.record.run_id, self.follower.decided)
@@ -310,6 +327,8 @@ class PlantConnection:
 
         `recovering` says that changes of an earlier run were just undone at the plant.
         """
+        facts = {**start_facts(config, info, dry_run=self.dry_run), **facts}
+        config = self.paced(config)
         record = self.record
         is_daemon = self._is_daemon
         record.system = info.system
@@ -327,12 +346,12 @@ class PlantConnection:
             assessor=assessor(config),
             name=name,
             epoch=epoch,
-            facts={**start_facts(config, info, dry_run=self.dry_run), **facts},
+            facts=facts,
             deadline_s=deadline_s,
             patience_s=info.patience_s(config.plant.unavailable_s) if is_daemon else math.inf,  # `Driver` ends a run
             history_ticks=config.schedule.persistence_ticks,
             history_deadline_s=config.plant.connect_s,
-            claims=is_daemon,
+            claims=is_daemon and info.has_epochs,
             lease=self.lease,
             programs=self.common_parts.programs(plant, deadline_s) if may_repair else None,
             recorder=self.follower.recorder,
@@ -439,6 +458,8 @@ class PlantConnection:
             leader=leader,
             earlier=earlier,
         )
+        if self._pace is not None and values.tick_interval_s is not None:  # or measurements would count as stale
+            values = replace(values, tick_interval_s=max(values.tick_interval_s, self._pace.interval_s))
         checks = self.follower.checks()
         if checks is not None:
             # Checks that are no longer repeated must not be shown as passed.

@@ -249,10 +249,10 @@ def answers(session: Session) -> CheckResult:
 
 def unusable_parameters(session: Session) -> dict[str, str]:
     """Why healing cannot use a declared parameter at the latest tick, by the name of its check."""
-    if session.loop.parameters is None:
-        return {}
-    problems = session.loop.governor.healing.problems(session.loop.parameters)
-    return {f"parameter.{name}": f"{text}, so IACE does not heal by it" for name, text in problems.items()}
+    present = session.loop.parameters
+    unusable = {} if present is None else session.loop.governor.healing.problems(present)
+    texts = {name: f"{text}, so IACE does not heal by it" for name, text in unusable.items()}
+    return {f"parameter.{name}": text for name, text in (texts | dict(session.plant.info.parameter_problems)).items()}
 
 
 def modules(session: Session) -> CheckResult:

@@ -47,4 +47,5 @@ def make_lease_keeper(config: Config, host: object | None = None) -> LeaseKeeper
 
 def make_machine_lock(config: Config, name: str) -> MachineLock | None:
     """Create the lock on an owner's program for the controller with this display name; None for other systems."""
-    return MachineLock(config.plant.url or "", name) if config.may_be_program else None
+    lock_name = system_of(config).lock_name
+    return MachineLock(lock_name, name) if lock_name else None

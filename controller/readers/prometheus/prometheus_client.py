@@ -22,7 +22,7 @@ from dataclasses import dataclass
 from http import HTTPStatus
 from queue import SimpleQueue
 from statistics import median_low
-from typing import Any
+from typing import Any, NamedTuple
 from urllib.parse import urlencode
 from weakref import WeakValueDictionary
 
@@ -44,6 +44,7 @@ NATIVE_HISTOGRAM = (
     "a native histogram, which IACE cannot read: set `always_scrape_classic_histograms: true` for its job in "
     "prometheus.yml, or let OpenTelemetry send explicit buckets"
 )
+_SELECTORS = "correct the selectors in [fleet.signals]"
 _PERMISSION = (HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN)
 
 
@@ -86,11 +87,18 @@ class Table:
         return cls([dict(labels) for labels in values], np.reshape([*values.values()], (len(values), rows)).T)
 
 
+class Sample(NamedTuple):
+    """One series in the answer to an instant query."""
+
+    labels: Mapping[str, str]
+    value: float
+
+
 FORMAT_ERRORS = (LookupError, TypeError, ValueError, AttributeError, OverflowError)  # of data that has another form
 
 
-def read_data(answer: Answer, request: str, url: str) -> Any:  # noqa: ANN401 - as free as JSON
-    """Return `data` from a complete answer, or raise the `PlantError` of the module's table."""
+def read_data(answer: Answer, request: str, url: str, remedy: str = _SELECTORS) -> Any:  # noqa: ANN401 - as free as JSON
+    """Return `data` from a complete answer, or raise the module's `PlantError`; `remedy` is for an invalid query."""
     try:  # the readers check its values: a strict parser takes much longer
         document = _parse(answer.body)
     except FORMAT_ERRORS:
@@ -103,7 +111,7 @@ def read_data(answer: Answer, request: str, url: str) -> Any:  # noqa: ANN401 - 
                 "check where Prometheus reads from"
             )
         return document["data"]
-    raise _error(answer, document, request, url)
+    raise _error(answer, document, request, url, remedy)
 
 
 # Much of an answer are labels, which rarely change from tick to tick, so they are parsed only once.
@@ -197,21 +205,19 @@ def _missing_part(document: Mapping[str, Any]) -> str:
     return missing or ("it is partial" if document.get("isPartial") else "")
 
 
-def _error(answer: Answer, document: Mapping[str, Any], request: str, url: str) -> PlantError:
+def _error(answer: Answer, document: Mapping[str, Any], request: str, url: str, remedy: str) -> PlantError:
     status, message = answer.status, _excerpt(str(document.get("error") or ""))
     if status in _PERMISSION:
         return TokenRefusedError(request, f"HTTP {status} at {url}: name a file with a valid token in plant.token_file")
     if status == HTTPStatus.BAD_REQUEST and message and "retry-after" not in answer.headers:
-        return PlantRefusedError(
-            request, f"{message} (HTTP {status}); correct the selectors in [fleet.signals]", "Prometheus"
-        )
+        return PlantRefusedError(request, f"{message} (HTTP {status}); {remedy}", "Prometheus")
     if "location" in answer.headers:
         target = _excerpt(answer.headers["location"])
         text = f"a redirect to {target} came, which is not followed; if you trust it, set plant.url to it"
     elif message:
         text = f"HTTP {status} came, saying: {message}; check Prometheus, or allow it more time with plant.deadline_s"
         if status == HTTPStatus.UNPROCESSABLE_ENTITY:  # VictoriaMetrics also means an invalid query by it
-            text += "; if it is about the query, correct the selectors in [fleet.signals]"
+            text += f"; if it is about the query, {remedy}"
     else:
         kind = answer.headers.get("content-type", "something")
         text = f"HTTP {status} with {kind} came: {_excerpt(answer.body[:80].decode('utf-8', 'replace'))!r}; "
@@ -237,6 +243,7 @@ class Prometheus:
     Args:
         url: its base address, with the path before `/api/v1` if there is one.
         headers: see `Transport`.
+        remedy: what to do about an invalid query.
 
     Attributes:
         url: the same in its plain form.
@@ -246,7 +253,8 @@ class Prometheus:
         ConfigInvalidError: the URL or the token cannot be used.
     """
 
-    def __init__(self, url: str, *, headers: Headers = dict) -> None:
+    def __init__(self, url: str, *, headers: Headers = dict, remedy: str = _SELECTORS) -> None:
+        self._remedy = remedy
         endpoint = parse_endpoint(url)
         self.url, self.name = endpoint.url, endpoint.name
         form = "application/x-www-form-urlencoded"
@@ -285,6 +293,19 @@ class Prometheus:
         """Send a query without waiting for its answer. Those that are not urgent are sent one at a time."""
         pool = self._pool if is_urgent else self._background
         return pool.submit(self._read_span, query, span, ends_s)
+
+    def send_instant(self, query: str, at_s: float, ends_s: float) -> Future[list[Sample]]:
+        """Send a user's own query without waiting. Its values may be NaN or infinite, and a scalar is one sample."""
+
+        def read(data: Any) -> list[Sample]:  # noqa: ANN401 - as free as JSON
+            if data["resultType"] == "scalar":
+                return [Sample({}, float(data["result"][1]))]
+            if data["resultType"] != "vector":
+                raise PlantRefusedError("the query", "it gives a range or a text, and no number", "IACE")
+            labels = data.get(_LABELS) or [series["metric"] for series in data["result"]]
+            return list(map(Sample, labels, map(float, _values_in(data)), strict=True))
+
+        return self._pool.submit(self._query, {"query": query, "time": _time(at_s)}, read, ends_s)
 
     def sample_times(self, query: str, at_s: float, ends_s: float) -> list[NDArray[np.float64]]:
         """When the samples of a range were taken (time of day, s), for each series."""
@@ -339,7 +360,7 @@ class Prometheus:
             answer = transport.request("POST", route, deadline_s=left_s, body=body, repeatable=True)
         finally:
             self._idle.put(transport)
-        data = read_data(answer, request, self.url)
+        data = read_data(answer, request, self.url, self._remedy)
         try:
             return read(data)
         except FORMAT_ERRORS as error:

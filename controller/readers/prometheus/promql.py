@@ -14,9 +14,9 @@ from dataclasses import dataclass, replace
 from metrics.fleet.windows import USUAL_WINDOWS_S, WINDOW_SCRAPES
 
 _LABEL = r"[a-zA-Z_][a-zA-Z0-9_]*"
-_QUOTED = r'"(?:[^"\\\n]|\\.)*"|' + r"'(?:[^'\\\n]|\\.)*'|`[^`]*`"  # delimited as by Prometheus' own lexer
+QUOTED = r'"(?:[^"\\\n]|\\.)*"|' + r"'(?:[^'\\\n]|\\.)*'|`[^`]*`"  # delimited as by Prometheus' own lexer
 _NAME = re.compile(r"\s*([a-zA-Z_:][a-zA-Z0-9_:]*)?\s*")
-_MATCHER = re.compile(rf"\s*({_LABEL}|{_QUOTED})\s*(?:(=~|!~|!=|=)\s*({_QUOTED})\s*)?")
+_MATCHER = re.compile(rf"\s*({_LABEL}|{QUOTED})\s*(?:(=~|!~|!=|=)\s*({QUOTED})\s*)?")
 _REMEDY = 'write the selector alone, such as http_requests_total{job="shop"}'
 _ADDED = "IACE adds rates, sums and windows itself"
 
@@ -114,7 +114,7 @@ def _problem(text: str, at: int, expected: str) -> str:
     came = text[at : at + 20]
     if not came:
         return f"{expected}, but the text ends: {_REMEDY}"
-    more = f"; {_ADDED}" if came[0] in "([" or re.search(r"\(|\[", re.sub(_QUOTED, "", text)) else ""
+    more = f"; {_ADDED}" if came[0] in "([" or re.search(r"\(|\[", re.sub(QUOTED, "", text)) else ""
     return f"{expected} at character {at + 1}, not {came!r}: {_REMEDY}{more}"
 
 

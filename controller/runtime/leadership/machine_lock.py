@@ -1,6 +1,6 @@
 """Lets only one controller of this machine act on an owner's program, which usually grants no lease.
 
-The lock is a socket in Linux's abstract namespace, named after the program's address. It needs no directory that all
+The lock is a socket in Linux's abstract namespace, named after the program. It needs no directory that all
 accounts can write, and the kernel releases it however the process ends. Its holder answers each connection with its
 name, and gives way to `--take-over` from its own account or from root. Other operating systems have no such lock.
 """
@@ -41,18 +41,15 @@ class Rival(NamedTuple):
 
 
 class MachineLock:
-    """One controller's lock on the program at `url`; `name` is its display name. Safe from any thread.
+    """One controller's lock on the `program`; `name` is its display name. Safe from any thread.
 
     Attributes:
         taken_by: the controller that has taken the lock from this one; "" if none has.
-
-    Raises:
-        ConfigInvalidError: `url` is invalid.
     """
 
-    def __init__(self, url: str, name: str) -> None:
+    def __init__(self, program: str, name: str) -> None:
         self.taken_by = ""
-        self._address = socket_address(url)
+        self._address = socket_address(program)
         self._name = name
         self._listener: socket.socket | None = None
         self._is_supported = sys.platform == "linux"
@@ -148,8 +145,13 @@ class MachineLock:
             self._listener = None
 
 
-def socket_address(url: str) -> str:
-    """Return the name of the lock on a program, which all usual spellings of its URL share.
+def socket_address(program: str) -> str:
+    """Return the address of the lock on a program."""
+    return f"\0iace/{hashlib.sha256(program.encode()).hexdigest()}"
+
+
+def program_at(url: str) -> str:
+    """Return the name of the program at a URL, which all usual spellings of that share; `ConfigInvalidError` if bad.
 
     Host names are not resolved, because several programs may share the address of one proxy.
     """
@@ -157,8 +159,7 @@ def socket_address(url: str) -> str:
     host = endpoint.host.rstrip(".")
     if host in _THIS_MACHINE or host == socket.gethostname().lower():
         host = "127.0.0.1"
-    address = replace(endpoint, scheme="http", host=host).url
-    return f"\0iace/{hashlib.sha256(address.encode()).hexdigest()}"
+    return replace(endpoint, scheme="http", host=host).url
 
 
 def _peer(connection: socket.socket) -> tuple[int, int]:

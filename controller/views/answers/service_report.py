@@ -160,6 +160,7 @@ class ReportedTrialFields(TypedDict):
     outcome: Annotated[str, "open, kept, rolled_back or rollback_failed.", "kept"]
     result: Annotated[str | None, "Why it was kept or rolled back; null while it is open.", None]
     parameters: Annotated[list[BeforeAfterFields], "The parameters that its last step has changed."]
+    change: Annotated[str, "The same as a text, with their units.", "pool_size 5 → 10"]
     kpis: Annotated[list[BeforeAfterFields], "The KPIs with a limit."]
 
 

@@ -77,6 +77,23 @@ class WaitingFields(TypedDict):
     guard: Annotated[str | None, "The guard that refuses its trial; else null.", None]
 
 
+class SearchFields(TypedDict):
+    """The search for better values of parameters that affect the same KPIs."""
+
+    parameters: Annotated[list[str], "Those that it changes.", ["pool_size"]]
+    kpis: Annotated[list[str], "Those that it holds within their limits.", ["wait_ms"]]
+    activity: Annotated[str, "What it is doing.", "watching the limits"]
+    receipt: Annotated[str | None, "What it has cost and gained for the latest problem; null before the first.", None]
+
+
+class NotationFields(TypedDict):
+    """How the values of a parameter are written. A size is in bytes, a time in seconds, and a word counts from 1."""
+
+    unit: Annotated[str, "The unit in its declaration; empty without one.", "MB"]
+    is_time: Annotated[bool, "Whether that is a unit of time.", False]
+    words: Annotated[list[str], "Its choices, if they are words.", []]
+
+
 class TunableFields(TypedDict):
     """A declared parameter."""
 
@@ -87,6 +104,7 @@ class TunableFields(TypedDict):
     max: Annotated[float, "The highest one.", 1.0]
     whole: Annotated[bool, "Whether its values are whole numbers.", False]
     mode: Annotated[str, "observe, approve or act.", "act"]
+    notation: Annotated[NotationFields, "How its values are written."]
 
 
 class TrialCountsFields(TypedDict):
@@ -132,7 +150,7 @@ class ControllerFields(TypedDict):
     time: Annotated[float | None, "Unix time of the latest measurement, or of now before the first.", 1769860800.0]
     safe_mode: Annotated[SafeModeFields | None, "Null unless it is in SAFE_MODE."]
     pause: Annotated[PauseFields | None, "The pause of the whole controller; null without one."]
-    trial: Annotated[TrialFields | None, "The open trial of parameters; null without one.", None]
+    trial: Annotated[TrialFields | None, "The open trial of parameters, or one of them; null without one.", None]
     in_flight: Annotated[list[IntentFields], "Actions whose effect has not been read back yet.", []]
     wells: Annotated[list[str], "Servers and groups in service that are confirmed to be bad.", []]
     blocked: Annotated[list[BlockedFields], "Bad servers and groups that a safety guard keeps in service.", []]
@@ -149,9 +167,7 @@ class ControllerFields(TypedDict):
     unhealthy: Annotated[list[str], "KPIs that are persistently outside a limit.", []]
     parameters: Annotated[dict[str, float] | None, "The parameters of a cluster or a program; else null.", None]
     tunables: Annotated[list[TunableFields], "The parameters that healing may change; empty for a fleet."]
-    receipt: Annotated[
-        str | None, "What the latest search for parameters has cost and gained; null before the first.", None
-    ]
+    searches: Annotated[list[SearchFields], "The search of each group of parameters.", []]
     waiting: Annotated[list[WaitingFields], "Approved proposals that have not been carried out yet.", []]
     trials: Annotated[TrialCountsFields, "The trials of parameters so far."]
     refusals: Annotated[list[RefusalCountFields], "How often each guard has refused each action."]

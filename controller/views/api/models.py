@@ -54,8 +54,10 @@ class ReasonBody(Strict):
     reason: Reason
 
 
+# A text has a unit, such as "64MB", or is one of the parameter's choices.
+_ParameterValue = Annotated[float, Field(allow_inf_nan=False)] | Annotated[str, Field(min_length=1, max_length=64)]
 ParameterValues = Annotated[
-    dict[Annotated[str, Field(min_length=1, max_length=64)], Annotated[float, Field(allow_inf_nan=False)]],
+    dict[Annotated[str, Field(min_length=1, max_length=64)], _ParameterValue],
     Field(min_length=1, max_length=20, description="New values, by parameter.", examples=[{"lambda2": 0.5}]),
 ]
 

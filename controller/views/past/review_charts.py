@@ -11,7 +11,9 @@ from controller.views.past.review import Disturbance, Incident, Review, instant_
 from controller.views.past.service_counts import Course, StoredCounts
 from controller.views.report.page import CHART_PX, LABELS_PX, PLOT_PX, Chart, Span, Timeline, timeline_of
 from controller.views.report.terms import PARAMETER_SYMBOLS
+from controller.views.report.timeline import notations_in
 from metrics.kpi import EVERY_KPI, KPI_LABELS
+from metrics.notation import PLAIN, Notation
 from metrics.number_text import percent, quantity
 from metrics.observation import Floats
 from metrics.store.rollups import NS_PER_S, Sample
@@ -48,6 +50,7 @@ def kpi_timeline(review: Review, counts: StoredCounts) -> Timeline | None:
     """The judged KPIs and the changed parameters over plant time, above the isolations; None if none is stored."""
     span = (0.0 if review.is_simulated else review.start.plant_s, review.recorded_until.plant_s)
     charts = []
+    notations = notations_in(past.event for past in review.other_events)
     for series, samples in counts.curves(*span, PLOT_PX // 2).items():
         kind, _, name = series.partition(".")
         values = [sample.value for sample in samples]
@@ -55,20 +58,21 @@ def kpi_timeline(review: Review, counts: StoredCounts) -> Timeline | None:
         is_judged = kind == "parameter" or not is_known or name not in EVERY_KPI or EVERY_KPI[name].limit is not None
         if is_judged and values and not math.isclose(min(values), max(values)):
             label = (KPI_LABELS if kind == "kpi" else PARAMETER_SYMBOLS).get(name, name) if is_known else name
-            charts.append(_curve(label, samples, span))
+            charts.append(_curve(label, samples, span, notations.get(name, PLAIN) if kind == "parameter" else PLAIN))
     lanes: defaultdict[str, dict[str, list[Span]]] = defaultdict(lambda: {"out": []})
     for isolation in (isolation for incident in review.incidents[:SERVERS_DRAWN] for isolation in incident.isolations):
         lanes[isolation.node]["out"].append((isolation.steps[0].intended_at_s, isolation.ended_at_s or span[1]))
     return timeline_of(lanes, span, charts) if charts else None
 
 
-def _curve(label: str, samples: Sequence[Sample], span: Span) -> Chart:
+def _curve(label: str, samples: Sequence[Sample], span: Span, notation: Notation) -> Chart:
     times_ns, values = np.array([(sample.at_ns, sample.value) for sample in samples]).T
     low, high = values.min(), values.max()
     xs = np.interp(times_ns / NS_PER_S, span, (LABELS_PX, LABELS_PX + PLOT_PX))
     ys = np.interp(values, (low, high), (CHART_PX - 2, 2))
     points = " ".join(f"{x:.0f},{height:.0f}" for x, height in zip(xs, np.asarray(ys), strict=True))
-    return Chart(label, f"{low:.3g} to {high:.3g}", "curve", f"M{points}")
+    text = "{:.3g}".format if notation == PLAIN else notation.text
+    return Chart(label, f"{text(low)} to {text(high)}", "curve", f"M{points}")
 
 
 def milliseconds(seconds: float) -> str:

@@ -13,10 +13,11 @@ from controller.views.past.repairs import repair_outcome, repair_sentences
 from controller.views.past.review import Disturbance, Incident, Review, instant_of
 from controller.views.past.review_charts import kpi_timeline, milliseconds, service_timeline
 from controller.views.past.service_counts import Course, Instant, Served, StoredCounts
-from controller.views.report.event_text import TRIALS, by_hand, named, texts, times, vocabulary
+from controller.views.report.event_text import TRIALS, by_hand, changes, named, texts, times, vocabulary
 from controller.views.report.page import Rows, Timeline, rendered
 from controller.views.report.problem_history import problems_text
 from controller.views.report.request_totals import range_text, spared_range, totals_fields, totals_notes, totals_rows
+from controller.views.report.timeline import timeline
 from metrics.findings import Finding
 from metrics.fleet.detector.signals import ERRORS
 from metrics.number_text import counted, percent
@@ -146,10 +147,19 @@ def headline(review: Review) -> str:
 
 
 def _headline_of_program(review: Review) -> str:
-    sentences = list(_healing(review)) or ["IACE changed no parameter."]
+    sentences = [*_healing(review), *_searches(review)] or ["IACE changed no parameter."]
     if review.problems:
         sentences.append(f"{problems_text([problem.severity for problem in review.problems])}.")
     return " ".join(sentences)
+
+
+def _searches(review: Review) -> Iterator[str]:
+    """For each group of parameters, whether its latest trial is still open, and its receipt."""
+    history = timeline(past.event for past in review.other_events)
+    for trial in {frozenset(trial.before): trial for trial in history.trials}.values():
+        change = changes(trial.before, trial.after, PROGRAM, history.notations) or "the earlier values"
+        outcome = "is still open" if trial.outcome == "open" else f"has ended: {trial.rollback_reason or trial.result}"
+        yield f"Trial {trial.trial}, with {change}, {outcome}."
 
 
 def _trial_events(review: Review) -> list[PastEvent]:

@@ -15,6 +15,7 @@ from controller.runtime.system_names import PROGRAM
 from controller.views.report.former_answers import former_refusal
 from metrics.figures import BlindSpot, symptom_of
 from metrics.kpi import ERROR_RATIO, KPI_LABELS, REPORTED_ERRORS, SLOW_RATIO, SLOW_TIME, Kpi
+from metrics.notation import PLAIN, Notations, from_json
 from metrics.number_text import counted, moment, percent, quantity, time_beside_usual
 from metrics.time_text import date_time, duration
 from state.journal.moves import GONE, cause_of
@@ -211,21 +212,33 @@ def named(nodes: Sequence[str], total: int | None = None) -> str:
     return joined(nodes, NAMED_MAX, total=total)
 
 
-def changes(old: Mapping[str, float], new: Mapping[str, float], system: str = "") -> str:
+def changes(
+    old: Mapping[str, float], new: Mapping[str, float], system: str = "", notations: Notations | None = None
+) -> str:
     """Format the difference of two sets of parameters with the names that operators know, e.g. "λ1 0.3 → 0.375"."""
     labels = {"lambda1": "λ1", "lambda2": "λ2", "alpha": "α", "action_cost_limit": "I_lim"}
     if system == PROGRAM:  # its names mean nothing
         labels = {}
     return ", ".join(
-        f"{labels.get(name, name)} {quantity(old[name])} → {quantity(new[name])}"
+        f"{labels.get(name, name)} {brief_value(name, old[name], notations)} → "
+        f"{brief_value(name, new[name], notations)}"
         for name in {**labels, **new}
         if name in old and name in new and old[name] != new[name]
     )
 
 
-def assignments(values: Mapping[str, float]) -> str:
-    """Format values of parameters, e.g. "lambda1 = 0.3, alpha = 1"."""
-    return ", ".join(f"{name} = {value:.15g}" for name, value in values.items())
+def brief_value(name: str, value: float, notations: Notations | None) -> str:
+    """Format the value of a parameter with its unit or as its word, and a plain number with a few digits."""
+    notation = (notations or {}).get(name, PLAIN)
+    return quantity(value) if notation == PLAIN else notation.text(value)
+
+
+def assignments(values: Mapping[str, float | str], notations: Notations | None = None) -> str:
+    """Format values of parameters, e.g. "lambda1 = 0.3, memory = 64MB"."""
+    return ", ".join(
+        f"{name} = {value if isinstance(value, str) else (notations or {}).get(name, PLAIN).text(value)}"
+        for name, value in values.items()
+    )
 
 
 def shown_kind(event: Event) -> EventKind:
@@ -481,7 +494,16 @@ def with_receipt(data: Json) -> str:
 def bounds_text(data: Json) -> str:
     """The values beyond which KPIs have vanished; KeyError if no step was the cause."""
     sides = ((data["lowest"], "at least"), (data["highest"], "at most"))
-    return ", ".join(f"{name} {side} {value:g}" for values, side in sides for name, value in values.items())
+    notations = _notations(data)
+    return ", ".join(
+        f"{name} {side} {notations.get(name, PLAIN).text(value)}"
+        for values, side in sides
+        for name, value in values.items()
+    )
+
+
+def _notations(data: Json) -> Notations:
+    return from_json(data.get("notations"))
 
 
 def repair_step(step: int, steps: int) -> str:
@@ -537,12 +559,12 @@ _COMPUTED: Mapping[str, Callable[[Json], str]] = {
     "because": _reason_text,
     "benefit_text": benefit,
     "by_hand": lambda data: by_hand(data.get("by", POLICY)),
-    "changed_parameters": lambda data: changes(data["from"], data["to"], data["system"]),
+    "changed_parameters": lambda data: changes(data["from"], data["to"], data["system"], _notations(data)),
     "changed_settings": lambda data: ", ".join(data["changed"]),
     "bounds_text": bounds_text,
     "bounds_duration": lambda data: duration(data["for_s"]),
-    "shown_values": lambda data: assignments(data["shown"]),
-    "reset_values": lambda data: assignments(data["values"]),
+    "shown_values": lambda data: assignments(data["shown"], _notations(data)),
+    "reset_values": lambda data: assignments(data["values"], _notations(data)),
     "check_results": _check_results,
     "symptom": lambda data: symptom_of(data["gravity"], data.get("components") or {}),
     "command_text": _command_text,

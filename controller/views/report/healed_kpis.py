@@ -18,15 +18,18 @@ def healing_result(record: RunRecord) -> list[str]:
     """What the latest trials that helped have changed and achieved, and where later trials have left the parameters."""
     kept_trials = (recorded.event.data for recorded in record.events if recorded.event.kind is EventKind.TRIAL_KEPT)
     effects = {data["trial"]: effect for data in kept_trials for effect in ("healed", "improved") if data.get(effect)}
-    trials = [trial for trial in record.timeline().trials if trial.outcome == "kept"]
+    history = record.timeline()
+    notations = history.notations
+    trials = [trial for trial in history.trials if trial.outcome == "kept"]
     effects |= {trial.trial: "healed" for trial in trials if _has_healed_supply(trial)}
     figures = {trial.trial: "; ".join(_better_kpis(trial, record.catalogue)) for trial in trials}
     helpful = [trial for trial in trials if trial.trial in effects and figures[trial.trial]][-TRIALS_MAX:]
     lines = [
-        f"{effects[trial.trial]} by {changes(trial.before, trial.after, record.system)}: {figures[trial.trial]}"
+        f"{effects[trial.trial]} by {changes(trial.before, trial.after, record.system, notations)}: "
+        f"{figures[trial.trial]}"
         for trial in helpful
     ]
-    if helpful and (later := changes(helpful[-1].after, trials[-1].after, record.system)):
+    if helpful and (later := changes(helpful[-1].after, trials[-1].after, record.system, notations)):
         lines.append(f"changed since then: {later}")
     return lines
 

@@ -19,6 +19,7 @@ from controller.views.report.run_record import KpiHistory, RunRecord
 from controller.views.report.run_summary import COUNTED, limit_text
 from controller.views.report.terms import PARAMETER_SYMBOLS
 from metrics.kpi import CATALOGUE, Kpi, KpiStatus, Side, shown
+from metrics.notation import PLAIN
 from metrics.number_text import counted
 from state.machine.event import EventKind, Phase
 from state.qecs.declarations import COUPLINGS
@@ -255,10 +256,14 @@ def parameter_row(row: Axes, record: RunRecord, names: Sequence[str]) -> None:
     _background(row, record)
     ticks = zip(record.history.plant_time_s, record.history.parameters, strict=True)
     samples = [(at_s, values) for at_s, values in ticks if values and values.keys() >= set(names)]
+    notations = record.timeline().notations
+    unit_size = notations.get(names[0], PLAIN).unit_size or 1.0  # only plain numbers share a row
     for number, (name, colour) in enumerate(zip(names, _PARAMETER_COLOURS, strict=False)):
         series = [values[name] for _, values in samples]
-        row.step([at_s for at_s, _ in samples], series, where="post", color=colour)
-        heading = f"{name if record.is_of_program else PARAMETER_SYMBOLS.get(name, name)} = {series[-1]:.3g}"
+        row.step([at_s for at_s, _ in samples], [value / unit_size for value in series], where="post", color=colour)
+        notation = notations.get(name, PLAIN)
+        latest = f"{series[-1]:.3g}" if notation == PLAIN else notation.text(series[-1])
+        heading = f"{name if record.is_of_program else PARAMETER_SYMBOLS.get(name, name)} = {latest}"
         row.text(0.22 * number, 1.07, heading, size=9.5, color=colour, weight="bold", transform=row.transAxes)
-    extent = [0.0, *(1.25 * values[name] for _, values in samples for name in names)]
+    extent = [0.0, *(1.25 * values[name] / unit_size for _, values in samples for name in names)]
     row.set_ylim(min(extent), max(extent) if any(extent) else 1.0)

@@ -2,18 +2,22 @@
 
 from collections.abc import Iterable
 
+from controller.runtime.system_names import PROGRAM
 from controller.views.answers.service_report import ReportedTrialFields
+from controller.views.report.event_text import changes
 from controller.views.report.run_record import RunRecord
 from controller.views.report.timeline import TrialSummary, timeline
+from metrics.notation import Notations
 from state.machine.event import Event
 
 
 def reported_trials(events: Iterable[Event], record: RunRecord) -> list[ReportedTrialFields]:
     """The trials that have begun in these events, oldest first; `record` has the KPIs and the times of day."""
-    return [_reported(trial, record) for trial in timeline(events).trials]
+    history = timeline(events)
+    return [_reported(trial, record, history.notations) for trial in history.trials]
 
 
-def _reported(trial: TrialSummary, record: RunRecord) -> ReportedTrialFields:
+def _reported(trial: TrialSummary, record: RunRecord, notations: Notations) -> ReportedTrialFields:
     measured = trial.measured or {}
     return {
         "trial": trial.trial,
@@ -26,6 +30,7 @@ def _reported(trial: TrialSummary, record: RunRecord) -> ReportedTrialFields:
             for name, before in trial.before.items()
             if trial.after.get(name, before) != before
         ],
+        "change": changes(trial.before, trial.after, PROGRAM, notations),  # with the names as they are declared
         "kpis": [
             {"name": name, "before": trial.baseline[name], "after": measured.get(name)}
             for name, kpi in record.catalogue.items()

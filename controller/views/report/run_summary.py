@@ -8,12 +8,14 @@ import math
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import asdict, dataclass
+from functools import partial
 from itertools import pairwise
 
 from controller.views.report.documents import AnomalyGroup, KpiSummary, ProposalSummary, RunReport
 from controller.views.report.event_text import (
     bad_shares,
     blind_spot_of_kpi,
+    brief_value,
     changes,
     named,
     printable,
@@ -190,10 +192,14 @@ def healing(record: RunRecord) -> Table:
     """The trials: the parameters that each has changed, and the KPIs that needed it, before and after."""
     rows = []
     known_symbols = {} if record.is_of_program else PARAMETER_SYMBOLS
-    for trial in record.timeline().trials:
+    history = record.timeline()
+    text = partial(brief_value, notations=history.notations)
+    for trial in history.trials:
         symbols = {**known_symbols, **{name: name for name in trial.after if name not in known_symbols}}
         changed = [name for name in symbols if trial.before.get(name) != trial.after.get(name)]
-        figures = [(symbols[name], quantity(trial.before[name]), "", quantity(trial.after[name])) for name in changed]
+        figures = [
+            (symbols[name], text(name, trial.before[name]), "", text(name, trial.after[name])) for name in changed
+        ]
         figures += _kpis_of_trial(trial, record)
         first = (str(trial.trial), trial.outcome.replace("_", " "))
         rows += [(*(("", "") if position else first), *cells) for position, cells in enumerate(figures)]
@@ -508,21 +514,22 @@ def _refusals(record: RunRecord) -> Iterator[str]:
 
 
 def _healing(record: RunRecord) -> Iterator[str]:
-    trials = record.timeline().trials
-    if not trials:
+    history = record.timeline()
+    if not (trials := history.trials):
         return
     totals = () if record.is_of_program else ("objective", "violation")
     compared = "KPIs before → after" if record.is_of_program else "KPIs without it → with it"
     rows = [("trial", "change", compared, "why", *totals, "outcome")]
     for trial in trials:
-        outcome = trial.outcome.replace("_", " ") + (f": {trial.rollback_reason}" if trial.rollback_reason else "")
+        reason = trial.rollback_reason or (trial.result if record.is_of_program else None)
+        outcome = trial.outcome.replace("_", " ") + (f": {reason}" if reason else "")
         figures = (_before_after(trial, name) for name in totals)
         kpi_rows = _kpis_of_trial(trial, record)
         needed = ", ".join(f"{name} {without or before} → {after}" for name, before, without, after in kpi_rows)
         rows.append(
             (
                 str(trial.trial),
-                changes(trial.before, trial.after, record.system),
+                changes(trial.before, trial.after, record.system, history.notations),
                 needed,
                 trial.reason,
                 *figures,

@@ -5,13 +5,14 @@ Events must be in the journal's order. Inconsistent events (an answer to an unkn
 
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from typing import Any
 
 from controller.views.answers.service_report import KeptFields, UndoneFields
 from controller.views.report.blocked import Blocked
 from controller.views.report.event_text import why_refused, with_receipt
 from controller.views.report.isolation_history import Ending, IsolationHistory, Step
+from metrics.notation import Notations, from_json
 from state.journal.records import POLICY
 from state.machine.event import Event, EventKind
 
@@ -50,13 +51,20 @@ class Timeline:
     isolations: tuple[Step, ...]  # a run's report has a row for each step
     blocked: tuple[Blocked, ...]
     trials: tuple[TrialSummary, ...]
+    notations: Notations = field(default_factory=dict)  # of the parameters in the trials
 
 
 def timeline(events: Iterable[Event]) -> Timeline:
     """Build the timeline from `events`."""
     events = list(events)
     blocked = (event for event in events if event.kind is EventKind.ISOLATION_BLOCKED)
-    return Timeline(tuple(IsolationHistory.of(events).steps), tuple(map(_blocked, blocked)), tuple(_trials(events)))
+    steps = tuple(IsolationHistory.of(events).steps)
+    return Timeline(steps, tuple(map(_blocked, blocked)), tuple(_trials(events)), notations_in(events))
+
+
+def notations_in(events: Iterable[Event]) -> Notations:
+    """How the values of the parameters in these events are written."""
+    return from_json({name: fields for event in events for name, fields in event.data.get("notations", {}).items()})
 
 
 UNDONE_WITHIN_S = 900.0

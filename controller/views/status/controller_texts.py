@@ -73,6 +73,9 @@ def _broken_limit(status: DaemonStatus, figures: Figures) -> Figures:
     has_nodes = topology is not None and bool(topology.clusters)
     if (kpi.is_own or kpi.name in CATALOGUE) and not has_nodes:  # the alert's own advice is about nodes
         words["to_do"] = _WITHOUT_NODES.format(history=iace_command("history", kpi.name))
+        policies = (status.healing.of_group(status.healing.group_of(t.previous)) for t in status.durable.open_trials)
+        if any(kpi.name in policy.limits.targets for policy in policies):
+            words["to_do"] = f"IACE is trying other values, and says so if it gives up. {words['to_do']}"
     for proposal in status.durable.proposals.values():
         if proposal.status is ProposalStatus.PROPOSED and proposal.parameters is not None:
             words["to_do"] = _how_to_approve(proposal.id)
@@ -89,26 +92,27 @@ def _waiting_proposal(status: DaemonStatus, figures: Figures) -> Figures:
     broken = () if status.assessment is None else status.assessment.unhealthy()
     why = f"{named(broken)} {'is outside its limit' if len(broken) == 1 else 'are outside their limits'}. "
     what = "a search that begins with" if proposal.direction == APPROVED_SEARCH else "a trial of"
-    what += f" {assignments(proposal.parameters)}"
+    what += f" {assignments(proposal.parameters, status.healing.notations)}"
     if present := {name: value for name, value in (proposal.previous or {}).items() if name in proposal.parameters}:
-        what += f" (now {assignments(present)})"
+        what += f" (now {assignments(present, status.healing.notations)})"
     return {"why": why if broken else "", "what": what, "to_do": _how_to_approve(proposal.id)}
 
 
 def _unknown_kpi(_status: DaemonStatus, figures: Figures) -> Figures:
     healing = "heals by the other KPIs" if figures["has_others"] else "can read none of your KPIs, heals by none"
     to_do = (
-        f"Let the system publish {figures['subject']} as a number, or remove [kpi.{figures['subject']}] from the "
-        "configuration. To check: iace doctor"
+        f"Let the system or the query give {figures['subject']} as a number, or remove [kpi.{figures['subject']}] "
+        "from the configuration. To check: iace doctor"
     )
     return {"effect": f"It {healing}, and verifies nothing", "to_do": to_do}
 
 
 def _silencing_step(status: DaemonStatus, _figures: Figures) -> Figures:
-    record = status.durable.healing
-    if record is None:
-        return {"bounds": "its values"}
-    return {"bounds": bounds_text({"lowest": record.lowest or {}, "highest": record.highest or {}})}
+    records = status.durable.healing_records
+    lowest = {name: value for record in records for name, value in (record.lowest or {}).items()}
+    highest = {name: value for record in records for name, value in (record.highest or {}).items()}
+    bounds = bounds_text({"lowest": lowest, "highest": highest, **status.healing.notation_fields()})
+    return {"bounds": bounds if records else "its values"}
 
 
 def _exhausted(status: DaemonStatus, _figures: Figures) -> Figures:

@@ -18,7 +18,7 @@ from numpy.typing import NDArray
 
 from controller.views.alerting.alerts import safe_mode_exit
 from controller.views.answers.events import ChangeFields, EntryFields
-from controller.views.answers.status import ControllerFields, SafeModeFields, TunableFields, WaitingFields
+from controller.views.answers.status import ControllerFields, SafeModeFields, SearchFields, TunableFields, WaitingFields
 from controller.views.api.port import AmbiguousNameError
 from controller.views.report.event_text import Vocabulary, receipt_text, vocabulary, why_refused
 from controller.views.report.plant_calendar import PlantCalendar
@@ -40,7 +40,7 @@ from metrics.observation import BalancerNote, Floats, NodeId, ServiceId
 from metrics.parameters import Parameters
 from state.action import Approve, Command
 from state.governor_inputs import NodeView, view_nodes
-from state.healing import HealingPolicy
+from state.healing import Activity, HealingPolicy
 from state.journal.journal import Entry
 from state.journal.records import DurableState, ProposalRecord, ProposalStatus
 from state.machine.event import BEFORE_GOVERNING, Event, EventKind as E, Phase
@@ -94,6 +94,7 @@ class DaemonStatus:
         undecided: why no decision is possible at the moment; "" if decisions are possible.
         no_healing: why the parameters of a cluster cannot be used; "" if nothing has failed.
         healing: has the declared parameters.
+        activities: what the search of each group of parameters is doing.
         only_service: the balancer's single service, which users may put before the names of its servers.
         annotations: the settings of services that are stored at the balancer, as texts.
         onsets_s: the plant time at which the problem of each service has set in; none for one that begins just now.
@@ -116,6 +117,7 @@ class DaemonStatus:
     undecided: str = ""
     no_healing: str = ""
     healing: HealingPolicy = field(default_factory=HealingPolicy)
+    activities: Mapping[str, Activity] = field(default_factory=dict)
     only_service: str = ""
     annotations: Mapping[ServiceId, Mapping[str, str]] = field(default_factory=dict)
     onsets_s: Mapping[ServiceId, float] = field(default_factory=dict)
@@ -381,7 +383,7 @@ def state(status: DaemonStatus) -> ControllerFields:
         "time": calendar.unix_s(status.now_s),
         "safe_mode": None if status.safe_mode is None else _safe_mode(status, status.safe_mode),
         "pause": None if durable.pause is None else pause_fields(durable.pause, calendar),
-        "trial": None if durable.trial is None else trial_fields(durable.trial, calendar),
+        "trial": next((trial_fields(trial, calendar) for trial in durable.open_trials), None),
         "in_flight": [intent_fields(intent, calendar) for intent in durable.intents.values()],
         "wells": sorted(decided.confirmed),
         "blocked": [
@@ -409,13 +411,16 @@ def state(status: DaemonStatus) -> ControllerFields:
         "unhealthy": [] if status.assessment is None else list(status.assessment.unhealthy()),
         "parameters": None if status.parameters is None else status.parameters.as_dict(),
         "tunables": tunables(status),
-        "receipt": receipt_text(receipt) if (receipt := durable.healing and durable.healing.receipt) else None,
+        "searches": searches(status),
         "waiting": [
             _waiting(status, proposal)
             for proposal in durable.proposals.values()
             if proposal.status == ProposalStatus.APPROVED and (proposal.parameters or proposal.settings)
         ],
-        "trials": {"started": durable.trials, "failed_in_a_row": durable.failed_trials},
+        "trials": {
+            "started": durable.trials,
+            "failed_in_a_row": max(group.failed_trials for group in durable.all_groups),
+        },
         "refusals": [
             {"rule": rule, "guard": guard, "count": refusals[rule, guard]} for rule, guard in sorted(refusals)
         ],
@@ -426,6 +431,24 @@ def state(status: DaemonStatus) -> ControllerFields:
 def tunables(status: DaemonStatus) -> list[TunableFields]:
     """The declared parameters of a system that shows any."""
     return [] if status.parameters is None else declared_parameters(status)
+
+
+def searches(status: DaemonStatus) -> list[SearchFields]:
+    """The search of each group of parameters; none for a QECS cluster that has never needed one."""
+    fields: list[SearchFields] = []
+    for name, activity in status.activities.items():
+        policy, record = status.healing.of_group(name), status.durable.record_of(name)
+        receipt = record and record.receipt
+        if policy.parameters and policy.enabled and (receipt or policy.limits.own):
+            fields.append(
+                {
+                    "parameters": [parameter.name for parameter in policy.parameters],
+                    "kpis": list(policy.limits.targets),
+                    "activity": activity.value,
+                    "receipt": receipt_text(receipt) if receipt else None,
+                }
+            )
+    return fields
 
 
 def declared_parameters(status: DaemonStatus) -> list[TunableFields]:
@@ -442,6 +465,11 @@ def declared_parameters(status: DaemonStatus) -> list[TunableFields]:
             "max": parameter.high,
             "whole": parameter.is_whole,
             "mode": parameter.mode.value,
+            "notation": {
+                "unit": parameter.notation.unit,
+                "is_time": parameter.notation.is_time,
+                "words": list(parameter.notation.words),
+            },
         }
         for parameter in status.healing.parameters
     ]
@@ -506,7 +534,7 @@ def _waiting(status: DaemonStatus, proposal: ProposalRecord) -> WaitingFields:
         text = f"its trial: {why_refused(refusal)}"
     elif phase is not Phase.GOVERNING:
         guard = Guard.PAUSED if phase is Phase.PAUSED else Guard.STATE
-        guard = (Guard.TRIAL_OPEN if phase is Phase.HEALING and status.durable.trial else guard).value
+        guard = (Guard.TRIAL_OPEN if phase is Phase.HEALING and status.durable.open_trials else guard).value
         text = f"its trial, which cannot begin in {phase}"
     return {"proposal": proposal.id, "waits_for": text, "guard": guard}
 

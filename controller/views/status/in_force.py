@@ -2,25 +2,26 @@
 
 from collections.abc import Iterable, Mapping
 
-from controller.views.report.event_text import assignments
 from controller.views.status.daemon_status import DaemonStatus
+from metrics.notation import PLAIN
 from state.journal.records import Trial
 
 
 def in_force(status: DaemonStatus) -> str:
-    """Return the open trial with its values and the owner's, without a full stop; "" if there is none.
+    """Return the open trials with their values and the owner's, without a full stop; "" if there is none.
 
     It says what IACE has requested, because even values that the system has confirmed may not act yet.
     """
-    trial = status.durable.trial or status.durable.failed_rollback
-    if trial is None:
-        return ""
+    return ". ".join(_sentence(status, trial) for trial in status.durable.unverified_trials)
+
+
+def _sentence(status: DaemonStatus, trial: Trial) -> str:
     title = f"Trial {trial.number}, open since {status.calendar.text(trial.started_s)}"
     # Until a step is confirmed, the one before it may apply.
     step = next((values for values in (trial.proposed, trial.superseded) if values and _changed(trial, values)), None)
     tried = "" if step is None else _beside_owners(status, trial, step, _changed(trial, step))
     remains = f", so {tried} may still apply" if tried else ""
-    if status.durable.trial is None:
+    if trial not in status.durable.open_trials:
         return f"Trial {trial.number}: its rollback has failed, and IACE repeats it{remains}"
     if trial.rollback_key is not None:
         return f"{title}: IACE has requested its rollback, not confirmed yet{remains}"
@@ -44,6 +45,7 @@ def _beside_owners(status: DaemonStatus, trial: Trial, values: Mapping[str, floa
         previous = trial.previous[name]
         tuned = status.durable.tuned.get(name)
         usual = tuned.usual if tuned is not None and tuned.healed == previous else previous
-        before = "" if previous in (usual, values[name]) else f", before the trial: {previous:.15g}"
-        texts.append(f"{assignments({name: values[name]})} (yours: {usual:.15g}{before})")
+        text = status.healing.notations.get(name, PLAIN).text
+        before = "" if previous in (usual, values[name]) else f", before the trial: {text(previous)}"
+        texts.append(f"{name} = {text(values[name])} (yours: {text(usual)}{before})")
     return ", ".join(texts)

@@ -9,6 +9,7 @@ from controller.views.report.reported_trials import reported_trials
 from controller.views.status.daemon_status import DaemonStatus, declared_parameters
 from controller.views.status.problem_summary import HELD_BACK_S
 from controller.views.status.server_texts import why_idle
+from state.journal.records import Trial
 from state.machine.event import EventKind
 from state.nodes.isolation import Mode
 
@@ -26,7 +27,7 @@ def explained_parameter(status: DaemonStatus, name: str) -> ExplainedParameterFi
     steps = (event.data for event in events if event.kind in _STEPS)
     numbers = {step["trial"] for step in steps if step["from"].get(name) != step["to"].get(name)}
     trials = [trial for trial in reported_trials(events, status.record) if trial["trial"] in numbers]
-    trial = status.durable.trial
+    trial = _open_trial(status, name)
     is_on_trial = trial is not None and trial.number in numbers
     if trial is not None and is_on_trial and fields["usual"] is None:
         tuned = status.durable.tuned.get(name)
@@ -38,6 +39,12 @@ def explained_parameter(status: DaemonStatus, name: str) -> ExplainedParameterFi
         "trials": trials[-TRIALS_LISTED:],
         "held_back": [] if is_on_trial else list(dict.fromkeys(_held_back(status, fields))),
     }
+
+
+def _open_trial(status: DaemonStatus, name: str) -> Trial | None:
+    """The open trial of the parameter's group."""
+    group_of = status.healing.group_of
+    return next((trial for trial in status.durable.open_trials if group_of(trial.previous) == group_of([name])), None)
 
 
 def _held_back(status: DaemonStatus, fields: TunableFields) -> Iterator[str]:
@@ -52,7 +59,7 @@ def _held_back(status: DaemonStatus, fields: TunableFields) -> Iterator[str]:
         yield "its mode is observe"
     refusals = [refused.latest for refused in status.refused(status.now_s - HELD_BACK_S)]
     yield from (why_refused(refusal, status.terms) for refusal in refusals if refusal.rule == "heal")
-    if status.durable.trial is not None:
-        yield f"trial {status.durable.trial.number} is open, and has not changed it so far"
+    if (trial := _open_trial(status, fields["name"])) is not None:
+        yield f"trial {trial.number} is open, and has not changed it so far"
     elif status.assessment is not None and not status.assessment.unhealthy():
         yield "no KPI stays outside its limit"

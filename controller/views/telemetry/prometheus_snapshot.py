@@ -7,7 +7,7 @@ service), so that the size of a scrape is limited for every plant.
 import math
 import platform
 from collections import Counter
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from copy import copy
 from functools import cache, cached_property
 from importlib.metadata import version
@@ -24,6 +24,7 @@ from controller.views.telemetry.server_states import STATUSES, service_samples, 
 from metrics.assessment import Assessment
 from metrics.export.snapshot import ExportSnapshot, NodeSample, ServiceSample
 from metrics.kpi import OwnChange, Side, settling_kpis
+from metrics.notation import PLAIN
 from metrics.parameters import Parameters
 from metrics.store.writer import StoreAccounts
 from state.exit_codes import PhaseVerdict
@@ -201,7 +202,11 @@ def snapshot(
     if state is not None:
         values |= {
             "state": state.phase.value,
-            "healing_exhausted": any(at_s < state.exhausted_until_s for at_s in record.history.plant_time_s[-1:]),
+            "healing_exhausted": any(
+                at_s < group.exhausted_until_s
+                for at_s in record.history.plant_time_s[-1:]
+                for group in state.all_groups
+            ),
             "storm": state.safe_mode_cause is EventKind.STORM_DETECTED,
             "safe_mode": state.safe_mode is not None,
             "phase_failed": state.safe_mode_cause in (EventKind.PHASE_FAILED, EventKind.PROBE_ENDED),
@@ -254,6 +259,7 @@ def snapshot(
             if kpi.alert_limit is not None
         },
         parameters={} if parameters is None else parameters.as_dict(),
+        parameter_units=_units(config, parameters or ()),
         emission_tokens=meter.emission_tokens if "emission" in known_kpis - unpublished else None,
         burned_tokens=meter.burned_tokens if "burned" in known_kpis - unpublished else None,
         nodes_judged=_judged(node_view, state) if leader and not lacks_nodes else None,
@@ -296,3 +302,8 @@ def _phase_results(record: RunRecord) -> dict[str, int]:
     """The latest result of each phase; a skipped one has none."""
     verdicts = {result.phase.value: result.verdict for result in record.phases}
     return {phase: _RESULTS[verdict] for phase, verdict in verdicts.items() if verdict in _RESULTS}
+
+
+def _units(config: Config, names: Iterable[str]) -> dict[tuple[str, str], float]:
+    notations = {name: config.parameters[name].notation if name in config.parameters else PLAIN for name in names}
+    return {(name, notation.unit): notation.unit_size or 1.0 for name, notation in notations.items()}

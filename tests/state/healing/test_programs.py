@@ -20,14 +20,14 @@ from testbed.programs.runs import GovernedCase, seconds_until_healed, without_me
 MORE_LOAD, BEYOND_HELP = 0, 6  # a seed's remainder by 8 is its trouble, if there is one kind of program
 
 
-def cases_of(kind, *, is_scraped=False, twist=Twist.NONE):
-    """The cases of this sort in which more load comes at once."""
-    cases = (Case((kind,), seed, twist) for seed in range(MORE_LOAD, 800, 8))
+def cases_of(kind, trouble=MORE_LOAD, *, is_scraped=False, twist=Twist.NONE):
+    """The cases of this sort whose trouble begins at once."""
+    cases = (Case((kind,), seed, twist) for seed in range(trouble, 800, 8))
     return (case for case in cases if case.is_scraped == is_scraped and case.ramp_s == 1)
 
 
-def case_of(kind, twist=Twist.NONE):
-    return next(cases_of(kind, twist=twist))
+def case_of(kind, trouble=MORE_LOAD, twist=Twist.NONE):
+    return next(cases_of(kind, trouble, twist=twist))
 
 
 class Threads(Program):

@@ -11,7 +11,7 @@ import numpy as np
 
 from metrics.observation import Floats
 from metrics.parameters import Parameters
-from state.healing.strategies.search.hypotheses import DELAY_MAX_S
+from state.healing import DELAY_MAX_S
 from state.healing.strategies.search.moves import Evidence
 from state.healing.strategies.search.objective import Comparison
 from state.journal.records import Receipt

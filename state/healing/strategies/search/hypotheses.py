@@ -8,10 +8,10 @@ from typing import NamedTuple, Self
 import numpy as np
 
 from metrics.observation import Floats
+from state.healing import DELAY_MAX_S
 from state.healing.strategies.search.blocks import BLOCK_S
 
 QUEUE = math.inf  # the lag of a KPI that sums up an imbalance, so that a setting decides its slope
-DELAY_MAX_S = 180.0
 PROMPT_S = 20.0
 PROMPT_CHANCE = 0.7
 PROMPT_LAGS_S = (1.0, 12.0, 45.0, QUEUE)

@@ -7,9 +7,8 @@ import numpy as np
 
 from metrics.observation import Floats
 from metrics.parameters import Parameters
-from state.healing import HealingPolicy
+from state.healing import DELAY_MAX_S, HealingPolicy
 from state.healing.declarations import RANGE_STEPS_MIN, STEP_FACTOR, Role, Target, Tunable
-from state.healing.strategies.search.hypotheses import DELAY_MAX_S
 
 STEP_SHARES: tuple[float, ...] = (0.125, 0.25, 0.5, 1.0)  # of a parameter's largest step
 
@@ -19,7 +18,7 @@ class SearchSpace:
 
     def __init__(self, policy: HealingPolicy, setting: Parameters) -> None:
         self._policy = policy
-        self.delay_max_s = DELAY_MAX_S * max(1.0, policy.settle_ticks / HealingPolicy().settle_ticks)
+        self.delay_max_s = DELAY_MAX_S * policy.delay_factor
         self.axes = [axis for axis in policy.parameters if axis.role is not Role.STEERED and axis.name in setting]
         # A value far outside its range is a person's, and would only spoil the model's numbers.
         ends = np.array([[axis.position(axis.low), axis.position(axis.high)] for axis in self.axes]).reshape(-1, 2)
@@ -90,10 +89,4 @@ def moved(axis: Tunable, value: float, steps: float) -> float:
     exact = axis.moved(value, steps)
     if axis.low >= 0.0 and axis.role is Role.SEARCHED and value > axis.step / 4.0:
         exact = max(exact, value / STEP_FACTOR**2)  # near 0, a small step is a large factor
-    scale = 10.0**axis.decimals
-    least = float(axis.is_whole)
-    if steps > 0.0:
-        rounded = max(value + least, math.floor(exact * scale + 1e-6) / scale)
-    else:
-        rounded = min(value - least, math.ceil(exact * scale - 1e-6) / scale)
-    return axis.clamped(max(rounded, min(value, axis.floor)))
+    return axis.clamped(max(axis.rounded(exact, value, is_upward=steps > 0.0), min(value, axis.floor)))

@@ -8,7 +8,7 @@ import numpy as np
 
 from metrics.parameters import Parameters
 from state.governor_inputs import Assessed
-from state.healing import Change, HealingPolicy
+from state.healing import Activity, Change, HealingPolicy
 from state.healing.declarations import Role, Target, Tunable
 from state.healing.silence import Bounds
 from state.healing.strategies.restore import usual_values
@@ -25,7 +25,7 @@ from state.healing.trial import OpenTrial
 from state.healing.verdict import Claim, Support
 from state.healing.window import Figures, figures
 from state.journal.records import APPROVED_SEARCH, RELAX, SEARCH, DurableState, RollbackFault
-from state.machine.event import Event, EventKind, Phase
+from state.machine.event import Event, EventKind
 
 STEPS_MAX = 60  # of one trial, after which it tries nothing new
 NEW_PROBLEM_FACTOR = 2.0  # a violation that has grown by so much ends a pause
@@ -86,6 +86,20 @@ class SearchStrategy(Strategy):
         """Whether it is too early to say that the search has nothing to try."""
         return self._search is not None and self._search.is_waiting
 
+    @property
+    def activity(self) -> Activity:
+        """What it is doing."""
+        search = self._search
+        if search is None or not search.blocks.history:
+            return Activity.WAITING
+        if self._is_on_trial:
+            return Activity.MEASURING if search.blocks.present == search.base else Activity.TRYING
+        if not search.broken:
+            return Activity.WATCHING
+        if not search.blocks.is_broken:
+            return Activity.CONFIRMING
+        return Activity.SAVING_UP if search.looks.is_saving_up else Activity.RESTING
+
     def summary(self) -> str:
         """What the search has tried and seen, and whether its budget is spent; "" if it has tried nothing."""
         search = self._search
@@ -100,7 +114,7 @@ class SearchStrategy(Strategy):
 
     def propose(self, situation: Situation) -> Plan | None:
         """The first step of a trial."""
-        return self._plan(situation, may_look=True, may_relax=situation.state.phase is Phase.GOVERNING)
+        return self._plan(situation, may_look=True, may_relax=situation.state.is_governing)
 
     def suggest(self, outlook: Outlook) -> Change | None:
         """The first step of a new search: of the next parameter, as the owner expects, or else into its range."""

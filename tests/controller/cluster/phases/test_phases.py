@@ -62,7 +62,7 @@ class Loop:
         self.backlog = 0
         nodes = dict.fromkeys(recorded)
         self.governor = SimpleNamespace(
-            state=SimpleNamespace(nodes=nodes, out_of_service=lambda: set(out), phase=phase, intents={}, trial=None)
+            state=SimpleNamespace(nodes=nodes, out_of_service=lambda: set(out), phase=phase, intents={}, open_trials=[])
         )
         state = self.governor.state
         state.is_isolated = state.is_out = lambda node: node in out
@@ -470,7 +470,7 @@ def corrected(events, *, healthy_from=math.inf):
     """Phase IV corrects `gas`; `events` changes the state at some ticks. Returns its result, and its last tick."""
     loop, submitted, ticks = Loop(phase=Phase.PHASE_IV), [], [0]
     state, record = loop.governor.state, SimpleNamespace(events=[])
-    state.trials, state.exhausted_until_s = 0, 0.0
+    state.trials, state.exhausted_until_s, state.all_groups = 0, 0.0, [state]
     loop.unhealthy = lambda **_: ("gas",) * (ticks[0] < healthy_from)
     loop.submit = lambda stimulus: submitted.append((type(stimulus), ticks[0]))
 

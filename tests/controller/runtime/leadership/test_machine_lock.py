@@ -10,7 +10,7 @@ from contextlib import ExitStack, closing
 import pytest
 
 from controller.runtime.leadership import machine_lock
-from controller.runtime.leadership.machine_lock import MachineLock, socket_address
+from controller.runtime.leadership.machine_lock import MachineLock, program_at
 from controller.runtime.leadership.plant_lease import Identity, PlantHeldError, PlantLease
 from testbed.real.waiting import until
 
@@ -77,7 +77,7 @@ def holder(url):
     ],
 )
 def test_spellings_of_one_address_share_a_lock(other, is_same):
-    assert (socket_address(other) == socket_address("http://127.0.0.1")) == is_same
+    assert (program_at(other) == program_at("http://127.0.0.1")) == is_same
 
 
 def test_the_second_controller_is_refused_until_the_first_has_stopped(lease):

@@ -23,8 +23,10 @@ from controller.views.report.plant_calendar import PlantCalendar
 from controller.views.status.in_force import in_force
 from state.action import DecideProposal
 from state.exit_codes import ExitCode
-from state.journal.records import SEARCH, ProposalStatus, Trial
+from state.healing import HealingPolicy
+from state.journal.records import SEARCH, DurableState, ProposalStatus, Trial, TunedParameter
 from state.machine.event import Event, EventKind
+from state.machine.state_machine import PhaseMachine
 from testbed.real.governing import Governing
 
 FOREIGN = re.compile(r"(?i)\b(qecs|clusters?|nodes?|servers?|gravity|ledger|plant|fleet|isolat\w+|drain\w*)\b")
@@ -272,6 +274,6 @@ def test_no_alert_of_a_program_has_a_word_of_qecs_or_of_fleets():
 def test_the_sentence_says_what_a_trial_has_requested(pool, fields, expected):
     """A late system still runs on other values, so none are said to be in force."""
     trial = replace(Trial(1, "k", {"pool": 5}, {"pool": pool}, SEARCH, {}, 60.0), **fields)
-    durable = SimpleNamespace(trial=trial, tuned={"pool": SimpleNamespace(usual=4, healed=6)})
-    sentence = in_force(SimpleNamespace(durable=durable, calendar=PlantCalendar()))
+    durable = DurableState(PhaseMachine(daemon=True), trial=trial, tuned={"pool": TunedParameter(4, 6)})
+    sentence = in_force(SimpleNamespace(durable=durable, calendar=PlantCalendar(), healing=HealingPolicy()))
     assert sentence.endswith(f": IACE has requested {expected}")

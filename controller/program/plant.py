@@ -1,0 +1,72 @@
+"""Joins the source of a program's KPIs with the commands and files of its parameters."""
+
+import time
+from collections.abc import Sequence
+from dataclasses import replace
+
+from controller.program.parameters import DeclaredParameters
+from controller.runtime.plant import KpiSource, Plant, PlantInfo
+from controller.runtime.system_names import PROGRAM
+from metrics.errors import PlantUnavailableError
+from metrics.observation import Capability, Observation
+from metrics.parameters import Parameters
+
+READING_MIN_S = 0.5  # for the parameters, however long the KPIs have taken
+
+
+class ProgramPlant(Plant):
+    """One or several programs. Their parameters can be read and set while no KPI can."""
+
+    def __init__(self, kpis: KpiSource, declared: DeclaredParameters) -> None:
+        self.kpis = kpis
+        self.declared = declared
+
+    @property
+    def info(self) -> PlantInfo:
+        """That of the source, with the parameters."""
+        capabilities = frozenset({Capability.PARAMETERS} if self.declared.setters else ())
+        problems = self.declared.problems
+        return replace(
+            self.kpis.info,
+            capabilities=capabilities,
+            unannounced=frozenset(),
+            no_healing="",
+            parameter_problems=problems,
+            has_epochs=False,
+        )
+
+    def connect(self, deadline_s: float) -> PlantInfo:
+        """Connect to the source of the KPIs."""
+        if (info := self.kpis.connect(deadline_s)).system != PROGRAM:
+            raise PlantUnavailableError(f"{info.name} is a QECS cluster, whose parameters need no `set`: remove that")
+        return self.info
+
+    def observe(self, deadline_s: float) -> Sequence[Observation]:
+        """The new ticks, with the parameters that can be read."""
+        started_s = time.monotonic()
+        observations = self.kpis.observe(deadline_s)
+        if not observations:
+            return observations
+        parameters = self.declared.read(max(started_s + deadline_s - time.monotonic(), READING_MIN_S)) or None
+        return [replace(observation, parameters=parameters) for observation in observations]
+
+    def next_tick_in_s(self) -> float:
+        """The time until `observe` has a new tick."""
+        return self.kpis.next_tick_in_s()
+
+    def epoch_seen(self, deadline_s: float) -> int:
+        """A program knows no epochs."""
+        return self.declared.epoch_seen(deadline_s)
+
+    def parameters(self) -> Parameters:
+        """The parameters that can be read."""
+        return self.declared.parameters()
+
+    def apply(self, parameters: Parameters, *, key: str, epoch: int, trial: bool = False) -> None:
+        """Set those that differ."""
+        self.declared.apply(parameters, key=key, epoch=epoch, trial=trial)
+
+    def close(self) -> None:
+        """Close the connections; the programs are left as they are."""
+        self.declared.close()
+        self.kpis.close()

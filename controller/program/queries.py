@@ -1,0 +1,147 @@
+"""Reads single numbers by the owner's PromQL queries, and says why one has none."""
+
+import math
+from collections.abc import Iterable, Mapping
+from concurrent.futures import Future
+from contextlib import suppress
+from typing import NamedTuple
+
+from controller.config.secrets import plant_headers
+from controller.config.settings import PlantSettings
+from controller.readers.prometheus.prometheus_client import (
+    Moment,
+    Prometheus,
+    Sample,
+    TokenRefusedError,
+    scrape_interval_s,
+)
+from controller.readers.prometheus.promql import Selector
+from controller.readers.prometheus.query_parts import QueryParts
+from controller.runtime.suggestions import joined
+from metrics.errors import PlantError, PlantUnavailableError
+from metrics.readings import as_reading
+from metrics.time_text import duration
+
+USUAL_INTERVAL_S = 15.0  # until a series shows its own
+STALE_INTERVALS = 3.0
+STALE_MIN_S = 10.0  # a busy Prometheus, or a remote write, delivers samples late
+_LABELS_NAMED = 3
+
+
+class Reading(NamedTuple):
+    """A number; NaN with a `problem`, which is the end of a sentence that begins with its name."""
+
+    value: float = math.nan
+    problem: str = ""
+
+
+class Queries:
+    """The queries to one Prometheus. Deadlines are by `time.monotonic()`; `ConfigInvalidError` for a bad address."""
+
+    def __init__(self, plant: PlantSettings) -> None:
+        self.prometheus = Prometheus(plant.url or "", headers=plant_headers(plant), remedy="correct the query")
+        self._parts: dict[str, QueryParts] = {}
+        self._intervals_s: dict[Selector, float] = {}
+
+    def find_intervals(self, queries: Iterable[str], ends_s: float) -> None:
+        """Find out how often the series of these queries are scraped.
+
+        Raises:
+            PlantError: Prometheus does not answer, or has just begun to scrape.
+        """
+        self._intervals_s.clear()
+        now_s = self.prometheus.now_s(ends_s)
+        selectors = self._selectors(queries)
+        ages_s = self._ages_s(selectors, now_s, ends_s)
+        if not ages_s:  # the program may be down, and its earlier samples still show the interval
+            self._learn_intervals(selectors, now_s, ends_s)
+        elif any(ages_s.values()) and not self._intervals_s:
+            raise PlantUnavailableError(f"{next(iter(ages_s))} has too few samples to know its scrape interval yet")
+
+    def interval_s(self, query: str) -> float | None:
+        """How often the series of a query are scraped; None if that is unknown."""
+        return max(filter(None, map(self._intervals_s.get, self._selectors([query]))), default=None)
+
+    def window_s(self, query: str) -> float:
+        """How old the events may be that a query's value shows."""
+        return max(self.parts(query).window_s, self.interval_s(query) or USUAL_INTERVAL_S)
+
+    def parts(self, query: str) -> QueryParts:
+        """What a query reads."""
+        if query not in self._parts:
+            self._parts[query] = QueryParts.of(query)
+        return self._parts[query]
+
+    def read(self, queries: Iterable[str], now_s: float, ends_s: float) -> dict[str, Reading]:
+        """The reading of each query at this time of Prometheus; `PlantError` if it answers none."""
+        answers = {query: self.prometheus.send_instant(query, now_s, ends_s) for query in dict.fromkeys(queries)}
+        ages_s = self._ages_s(self._selectors(answers), now_s, ends_s)
+        return {query: self._reading(query, answer, ages_s) for query, answer in answers.items()}
+
+    def _selectors(self, queries: Iterable[str]) -> list[Selector]:
+        return list(dict.fromkeys(selector for query in queries for selector in self.parts(query).selectors))
+
+    def _ages_s(self, selectors: Iterable[Selector], now_s: float, ends_s: float) -> dict[Selector, float]:
+        """The age of the latest sample of each selector that has one. Prometheus repeats it for five minutes."""
+        send = self.prometheus.send_instant
+        answers = {selector: send(f"max(timestamp({selector}))", now_s, ends_s) for selector in selectors}
+        ages_s = {}
+        for selector, answer in answers.items():
+            try:
+                samples = answer.result()
+            except TokenRefusedError:
+                raise
+            except PlantError:  # `timestamp` fails for several metrics with the same labels; the query itself may work
+                ages_s[selector] = 0.0
+                continue
+            if samples:
+                ages_s[selector] = now_s - samples[0].value
+        self._learn_intervals(ages_s.keys() - self._intervals_s.keys(), now_s, ends_s)
+        return ages_s
+
+    def _learn_intervals(self, selectors: Iterable[Selector], now_s: float, ends_s: float) -> None:
+        for selector in selectors:
+            with suppress(PlantError):  # the series may be new
+                self._intervals_s[selector] = scrape_interval_s(selector, Moment(self.prometheus, now_s, ends_s))
+
+    def _reading(self, query: str, answer: Future[list[Sample]], ages_s: Mapping[Selector, float]) -> Reading:
+        try:
+            samples = answer.result()
+        except TokenRefusedError:
+            raise
+        except PlantError as error:
+            return Reading(problem=f"has a query that fails: {getattr(error, 'reason', error)}")
+        problem = self._staleness(query, ages_s) or self._shape_problem(query, samples, ages_s)
+        return Reading(problem=problem) if problem else Reading(as_reading(samples[0].value))
+
+    def _staleness(self, query: str, ages_s: Mapping[Selector, float]) -> str:
+        """Why the value of a query would not be of the present; a rate lasts for its window after a target has died."""
+        parts = self.parts(query)
+        for selector in parts.selectors:
+            interval_s = self._intervals_s.get(selector, USUAL_INTERVAL_S)
+            if ages_s.get(selector, 0.0) > max(STALE_INTERVALS * interval_s, STALE_MIN_S):
+                age = duration(ages_s[selector])
+                return f"is stale: the latest sample of {selector} is {age} old; check its target in Prometheus"
+        if parts.selectors and not parts.expects_absence and ages_s.keys().isdisjoint(parts.selectors):
+            return _no_series(parts.selectors[0])
+        return ""
+
+    def _shape_problem(self, query: str, samples: list[Sample], ages_s: Mapping[Selector, float]) -> str:
+        """Why an answer is not one number."""
+        if len(samples) > 1:
+            names = sorted({name for sample in samples for name in sample.labels})
+            differing = [name for name in names if len({sample.labels.get(name) for sample in samples}) > 1]
+            labels = joined(differing, _LABELS_NAMED)
+            return f"has {len(samples)} series, which differ in {labels}: select one, or put sum or max around them"
+        if samples:
+            return "is NaN, as after a division by 0 while there is no traffic" if math.isnan(samples[0].value) else ""
+        parts, interval_s = self.parts(query), self.interval_s(query) or 0.0
+        if missing := [selector for selector in parts.selectors if selector not in ages_s]:
+            return _no_series(missing[0])
+        if 0.0 < parts.window_s < 2.0 * interval_s:
+            return f"has no series: its range is too short for a scrape every {duration(interval_s)}; use four of those"
+        return "has no series, although its metrics exist: check its comparisons, and that their labels match"
+
+
+def _no_series(selector: Selector) -> str:
+    return f"has no series: Prometheus has nothing for {selector} now; check the name, the labels and the target"
