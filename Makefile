@@ -15,7 +15,7 @@ PYTEST := PYTHONDONTWRITEBYTECODE= OPENBLAS_NUM_THREADS=1 $(BIN)/python -m pytes
 
 .DEFAULT_GOAL := help
 .NOTPARALLEL:
-.PHONY: help run stack demo-fleet has-haproxy test changed proof score score-days score-clusters score-programs compiled lint docs wheel deb deb-test check night bench explore simulate crashes failovers soak clean
+.PHONY: help run stack demo-fleet demo-heal has-haproxy test changed proof score score-days score-clusters score-programs compiled lint docs wheel deb deb-test check night bench explore simulate crashes failovers soak clean
 
 help:  ## list the targets
 	@sed -n '/^[a-z-]*:.*## /{s/:.*## */            /;s/^\(.\{12\}\) */  make \1/;p;}' $(firstword $(MAKEFILE_LIST))
@@ -28,6 +28,9 @@ stack:  ## start docker-compose.yml: a cluster, IACE, Prometheus, Alertmanager, 
 
 demo-fleet: has-haproxy $(VENV)/installed  ## a web server behind HAProxy fails, and IACE restarts it
 	@$(BIN)/python examples/demo_fleet.py
+
+demo-heal: $(VENV)/installed-test  ## HAProxy gets too many requests for its maxconn, and IACE finds a better one
+	@$(BIN)/python examples/demo_heal.py
 
 test: compiled  ## the quick tests, which need no other programs
 	@$(PYTEST) -n 2 -m 'quick or not proof' $(ARGS)

@@ -10,6 +10,7 @@ import subprocess
 import sys
 import time
 import tomllib
+from collections import Counter
 from contextlib import ExitStack
 from pathlib import Path
 from statistics import fmean
@@ -42,8 +43,10 @@ _CLIENT = """\\set a random(1, :rows)
 \\set b random(1, :rows)
 \\set c random(1, :rows)
 \\set d random(1, :rows)
-\\set pause random(100, 500)
 SELECT transfer(ARRAY[:a, :b, :c, :d], :work_ms);
+"""
+# A script of its own, so that pgbench's log has the time of a transaction without it. Each is chosen half of the time.
+_PAUSE = """\\set pause random(100, 500)
 \\sleep :pause ms
 """
 
@@ -63,16 +66,17 @@ class PooledDatabase(ExitStack):
         super().__init__()
         self.directory = directory
         self._clients: subprocess.Popen[bytes] | None = None
-        self._counters: dict[str, int] = {}
+        self._read_bytes = Counter[Path]()
+        self._transactions: list[tuple[int, float]] = []
 
     def __enter__(self) -> Self:
         with ExitStack() as stack:
             server = stack.enter_context(PostgresqlServer())
             with psycopg.connect(server.url, autocommit=True) as connection:
                 connection.execute(_SCHEMA)
-            self._pooler = stack.enter_context(Pooler(server))
+            self.pooler = stack.enter_context(Pooler(server))
             self.push(stack.pop_all())
-        self._console_url = self._pooler.url.replace(f"dbname={DATABASE}", "dbname=pgbouncer")
+        self._console_url = self.pooler.url.replace(f"dbname={DATABASE}", "dbname=pgbouncer")
         self.console("SET max_client_conn = 400")
         self.callback(self._stop_clients)
         return self
@@ -94,8 +98,9 @@ class PooledDatabase(ExitStack):
 
     def set_load(self, load: Load) -> None:
         self._stop_clients()
-        script = self.directory / "client.sql"
+        script, pause = self.directory / "client.sql", self.directory / "pause.sql"
         script.write_text(_CLIENT)
+        pause.write_text(_PAUSE)
         variables = (f"--define=rows={load.rows}", f"--define=work_ms={load.work_ms}", "--random-seed=1")
         options = (
             "--no-vacuum",
@@ -103,11 +108,25 @@ class PooledDatabase(ExitStack):
             "--max-tries=0",
             f"--client={load.clients}",
             f"--file={script}",
-            *variables,
+            f"--file={pause}",
+            "--log",
+            f"--log-prefix={self.directory}/transactions",
         )
-        command = [find_program("pgbench"), *options, *variables, self._pooler.url]
+        command = [find_program("pgbench"), *options, *variables, self.pooler.url]
         with (self.directory / "clients.log").open("w") as log:
             self._clients = subprocess.Popen(command, stdout=log, stderr=log)
+
+    def transaction_times_ms(self, from_s: float, until_s: float) -> list[float]:
+        """How long the transactions took that ended between two Unix times, with their retries, by pgbench's log."""
+        for log in sorted(self.directory.glob("transactions.*")):
+            with log.open("rb") as file:
+                file.seek(self._read_bytes[log])
+                lines, newline, _ = file.read().rpartition(b"\n")
+            self._read_bytes[log] += len(lines + newline)
+            for _, _, took_us, script, ended_s, *_ in map(bytes.split, lines.splitlines()):
+                if script == b"0" and took_us.isdigit():
+                    self._transactions.append((int(ended_s), int(took_us) / 1000))
+        return [took_ms for ended_s, took_ms in self._transactions if from_s <= ended_s < until_s]
 
     def violation(self, seconds: float) -> float:
         """Measure for so long, and return by how much the KPIs miss their limits, as the sum of shares of them."""

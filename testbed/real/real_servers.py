@@ -435,6 +435,7 @@ class Pooler:
 
     def __init__(self, server):
         self.server, self.port = server, free_port()
+        self.log = server.directory / "pooler.log"
 
     @property
     def url(self):
@@ -446,9 +447,10 @@ class Pooler:
             f"[databases]\n* = host=127.0.0.1 port={self.server.port} user=iace\n"
             f"[pgbouncer]\nlisten_addr = 127.0.0.1\nlisten_port = {self.port}\nunix_socket_dir =\n"
             "auth_type = any\npool_mode = transaction\nserver_login_retry = 1\nadmin_users = iace\n"
+            "stats_period = 1\nlog_connections = 0\nlog_disconnections = 0\n"
         )
         settings.chmod(0o644)
-        log = (self.server.directory / "pooler.log").open("w")
+        log = self.log.open("w")
         with log:
             self._process = subprocess.Popen(
                 [find_program("pgbouncer"), settings], stdout=log, stderr=log, **self.server.as_user()

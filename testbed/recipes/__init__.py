@@ -1,0 +1,1 @@
+"""Runs the programs of `examples/recipes/` with clients, a Prometheus and IACE."""
