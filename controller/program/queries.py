@@ -18,7 +18,7 @@ from controller.readers.prometheus.prometheus_client import (
 from controller.readers.prometheus.promql import Selector
 from controller.readers.prometheus.query_parts import QueryParts
 from controller.runtime.suggestions import joined
-from metrics.errors import PlantError, PlantUnavailableError
+from metrics.errors import PlantError
 from metrics.readings import as_reading
 from metrics.time_text import duration
 
@@ -44,19 +44,12 @@ class Queries:
         self._intervals_s: dict[Selector, float] = {}
 
     def find_intervals(self, queries: Iterable[str], ends_s: float) -> None:
-        """Find out how often the series of these queries are scraped.
+        """Find out how often the series of these queries are scraped; `PlantError` if Prometheus does not answer.
 
-        Raises:
-            PlantError: Prometheus does not answer, or has just begun to scrape.
+        Earlier samples count too, since the program may be down. `read` finds the intervals of series that are new.
         """
         self._intervals_s.clear()
-        now_s = self.prometheus.now_s(ends_s)
-        selectors = self._selectors(queries)
-        ages_s = self._ages_s(selectors, now_s, ends_s)
-        if not ages_s:  # the program may be down, and its earlier samples still show the interval
-            self._learn_intervals(selectors, now_s, ends_s)
-        elif any(ages_s.values()) and not self._intervals_s:
-            raise PlantUnavailableError(f"{next(iter(ages_s))} has too few samples to know its scrape interval yet")
+        self._learn_intervals(self._selectors(queries), self.prometheus.now_s(ends_s), ends_s)
 
     def interval_s(self, query: str) -> float | None:
         """How often the series of a query are scraped; None if that is unknown."""

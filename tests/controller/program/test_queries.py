@@ -7,7 +7,6 @@ import pytest
 
 from controller.config.settings import PlantSettings
 from controller.program.queries import Queries
-from metrics.errors import PlantUnavailableError
 from testbed.real.child_process import find_program
 from testbed.real.served import ServedHttp
 from testbed.real.waiting import until
@@ -48,10 +47,7 @@ def queries(tmp_path_factory):
         queries = Queries(PlantSettings(url=stack.prometheus_url))
 
         def has_interval():
-            try:
-                queries.find_intervals(["wait"], time.monotonic() + 30)
-            except PlantUnavailableError:
-                return None
+            queries.find_intervals(["wait"], time.monotonic() + 30)
             return queries.interval_s("wait")
 
         until(has_interval)
