@@ -8,10 +8,13 @@ from statistics import fmean
 import pytest
 
 from controller.config import loader
+from controller.config.policies import healing_policy
 from controller.views.report.timeline import timeline
 from metrics.errors import ConfigInvalidError
 from metrics.kpi import Limit, Side
+from metrics.parameters import Parameters
 from state.healing.declarations import Target
+from state.healing.strategies.search.space import SearchSpace
 from state.machine.event import EventKind as E
 from testbed.programs.cases import Case, Twist, need, with_fixed
 from testbed.programs.models import Cache, Consumer, Pool, Program, Range
@@ -163,3 +166,11 @@ def test_affects_names_only_declared_kpis():
     declarations["parameters"]["threads"]["affects"] = {"wait": "lowers"}
     with pytest.raises(ConfigInvalidError, match=r"threads\.affects: wait is no declared KPI.*wait_ms"):
         loader.load(None, declarations).as_program()
+
+
+def test_a_proposed_search_never_begins_against_affects():
+    """That also holds after earlier searches."""
+    policy = healing_policy(loader.load(None, case_of(Threads).declarations(with_hints=True)).as_program())
+    present = Parameters.of(case_of(Threads).values)
+    steps = SearchSpace(policy, present).first_steps(policy.parameters, present, policy.limits.own)
+    assert {step["threads"] >= present["threads"] for step in steps} == {True}

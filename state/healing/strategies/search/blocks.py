@@ -99,6 +99,11 @@ class Blocks:
         return self.stays[-1].setting
 
     @property
+    def is_long(self) -> bool:
+        """Whether the KPIs' windows make a block longer than `BLOCK_S`, so that each look and each wait costs more."""
+        return self.length_s > BLOCK_S
+
+    @property
     def is_broken(self) -> bool:
         """Whether a limit has been broken for long enough, so that a brief fault starts no search."""
         return self.broken_s - self.held_s >= (1.0 - EARLY_SHARE) * self.lasting_s

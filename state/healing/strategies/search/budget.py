@@ -67,6 +67,7 @@ class Budget:
         self._open_cost = np.zeros(3)
         self._cost = np.zeros(3)
         self._gain = np.zeros(3)
+        self._looks_gain = np.zeros(3)
 
     def count(self, evidence: Evidence, levels: Floats) -> None:
         """Add the latest block; `levels` has a row for each of the latest blocks of the problem."""
@@ -86,6 +87,9 @@ class Budget:
         self._debt -= BUDGET_SHARE * (violation * look.seconds + gain[LOW])
         if look.setting != look.base:
             self._looks.append(look)
+            if look.setting in tried.settings:  # it counts for the receipt, but earns no credit before it is proven
+                levels_now = tried.medians[:, tried.settings.index(look.setting)]
+                self._looks_gain += _Look(look.end_s, look.seconds, look.base, look.setting, levels_now).added(tried)
             self._debt += LOOK_FEE * violation * look.seconds
         while self._looks and self._looks[0].end_s < block.end_s - max(DELAY_MAX_S, evidence.delay_s):
             cost = self._looks.popleft().added(tried)
@@ -107,5 +111,5 @@ class Budget:
         """The account, in shares of the violation that the owner's values would have had."""
         whole = self._found + self._gain[MEAN] or 1.0
         cost = ((self._cost + self._open_cost) / whole).round(3)
-        gain = (self._gain / (self._found + self._gain).clip(1e-9)).round(3)
+        gain = ((self._gain + self._looks_gain) / (self._found + self._gain).clip(1e-9)).clip(max=1.0).round(3)
         return {"steps": self.steps, "cost": cost[[LOW, HIGH]].tolist(), "gain": gain[[LOW, HIGH]].tolist()}

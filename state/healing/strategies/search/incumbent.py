@@ -9,10 +9,10 @@ from collections import Counter
 
 import numpy as np
 
-from metrics.observation import Bools
+from metrics.observation import Bools, Floats
 from metrics.parameters import Parameters
 from state.healing.declarations import Role
-from state.healing.strategies.search.blocks import ALARM_LEVEL, BLOCK_S, Blocks
+from state.healing.strategies.search.blocks import ALARM_LEVEL, ALARM_RISE, BLOCK_S, Blocks
 from state.healing.strategies.search.moves import (
     DOUBTFUL,
     KNOWN_WAYS,
@@ -39,6 +39,7 @@ class Incumbent:
         violation: that of the latest block at the base.
         is_remedy: whether the base was set because it has healed before.
         first_set_s: when the search first set each of its settings.
+        recovers_until_s: until then a broken limit is the result of a check, and no reason for a look.
     """
 
     def __init__(self, setting: Parameters) -> None:
@@ -46,6 +47,7 @@ class Incumbent:
         self.violation = 0.0
         self.is_remedy = False
         self.first_set_s: dict[Parameters, float] = {}
+        self.recovers_until_s = -math.inf
         self._holding: Bools = np.zeros(1, bool)  # the KPIs within their limits in that block
         self._since_s = -math.inf
         self._latest_look: Parameters | None = None
@@ -53,10 +55,13 @@ class Incumbent:
         self._home_load = math.nan  # under this load
         self._checks = Counter[str]()
         self._confirmed: set[str] = set()
+        self._check: list[str] | None = None  # what the latest check has moved, until a block after its end
+        self._base_levels: Floats = np.zeros(1)  # before that check
 
     def count(self, blocks: Blocks, home: Parameters) -> None:
         """Note the latest block."""
         block = blocks.history[-1]
+        self._follow_check(blocks)
         if blocks.present == self.setting:
             self.violation = block.violation
             self._holding = block.levels <= 0.0
@@ -67,13 +72,30 @@ class Incumbent:
             self._home_violation = max(block.violation, blocks.violation_since(since_s))
             self._home_load = block.load
 
+    def _follow_check(self, blocks: Blocks) -> None:
+        """Confirm what a check has moved if a KPI then plainly suffers; a long block shows that only after the return.
+
+        The model may still doubt the cause, but each further check would be a longer outage.
+        """
+        block = blocks.history[-1]
+        if self._check is None:
+            self._base_levels = block.levels
+            return
+        has_suffered = (block.levels - self._base_levels > ALARM_RISE) | ((block.levels > 0) & (self._base_levels <= 0))
+        if blocks.is_long and has_suffered.any():
+            self._confirmed.update(self._check)
+            self.recovers_until_s = block.end_s + blocks.lasting_s
+        if blocks.present == self.setting:
+            self._check = None
+
     def note_step(self, setting: Parameters, now_s: float, reason: Reason | None = None) -> None:
         """Note a step of the search."""
         self.first_set_s.setdefault(setting, now_s)
         if setting != self.setting:
             self._latest_look = setting
         if reason is Reason.CHECK:
-            self._checks.update(name for name in setting if setting[name] != self.setting[name])
+            self._check = [name for name in setting if setting[name] != self.setting[name]]
+            self._checks.update(self._check)
         elif reason in KNOWN_WAYS:
             self._confirmed.update(setting)
 
@@ -126,6 +148,8 @@ class Incumbent:
         latest = blocks.since(blocks.stays[-1].start_s)[-2:]
         has_ended = len(latest) > 1 and all(self.is_clear_gain(block.violation) for block in latest)
         has_held = blocks.now_s - max(blocks.broken_s, blocks.stays[-1].start_s) > blocks.lasting_s
+        if blocks.is_long and self.violation and latest:  # a return would also empty a cache that has just filled
+            has_ended |= not latest[-1].violation
         if has_ended or (evidence.is_slow_look and self.violation and has_held):
             is_proven |= is_present
         ranked = (settings[index] for index in np.argsort(tried.objective.mean(axis=0)) if index and is_proven[index])

@@ -12,7 +12,7 @@ import numpy as np
 from metrics.parameters import Parameters
 from state.healing import HealingPolicy
 from state.healing.declarations import Target, Tunable
-from state.healing.strategies.search.blocks import BLOCK_S, Blocks
+from state.healing.strategies.search.blocks import Blocks
 from state.healing.strategies.search.budget import harm
 from state.healing.strategies.search.incumbent import Incumbent
 from state.healing.strategies.search.moves import DOUBTFUL, LIKELY, SURE, Evidence, Move, Permissions, Reason
@@ -75,7 +75,7 @@ class Looks:
     def healing(self, evidence: Evidence, permissions: Permissions, incumbent: Incumbent, credit: float) -> Move | None:
         """The look that is worth most for the broken limits and risks at most `credit`; it may be the present one."""
         blocks, objective, base = evidence.blocks, evidence.objective, evidence.base
-        is_short = blocks.length_s == BLOCK_S  # a rest between longer blocks would cost more time than it is worth
+        is_short = not blocks.is_long  # a rest between longer blocks would cost more time than it is worth
         rest_blocks = REST_BLOCKS[self.fruitless % len(REST_BLOCKS)] if is_short and self.fruitless else 0
         if blocks.present == base and blocks.stayed_s < rest_blocks * blocks.length_s:
             return None

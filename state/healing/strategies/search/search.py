@@ -235,7 +235,7 @@ class Search:
         is_troubled = (blocks.is_broken and tried.outside().any()) if is_home else tried.outside(MARGIN / 2.0).any()
         if not is_looking and (room := self.looks.more_room(evidence)):
             return room
-        may_look = is_troubled and permissions.may_look
+        may_look = is_troubled and permissions.may_look and blocks.now_s >= self.incumbent.recovers_until_s
         credit = self.budget.credit if permissions.needs_budget else math.inf
         if may_look and (look := self.looks.healing(evidence, permissions, self.incumbent, credit)):
             return look

@@ -50,7 +50,7 @@ class SearchSpace:
         return [towards(axis, value, goal, share * self._largest_step(axis)) for share in shares if goal != value]
 
     def first_steps(self, axes: Sequence[Tunable], present: Parameters, broken: Sequence[Target]) -> list[Parameters]:
-        """A usual step of each parameter in each direction: first as its owner expects, and into its range."""
+        """A usual step of each parameter, first into its range; only as its owner expects, if there is such a step."""
         ranks = {}
         for axis in axes:
             offset = 2.0 * axis.position(present[axis.name]) - axis.position(axis.low) - axis.position(axis.high)
@@ -58,7 +58,8 @@ class SearchSpace:
                 value = moved(axis, present[axis.name], sign * self._largest_step(axis) / axis.steps_max)
                 step = present | {axis.name: value}
                 ranks[step] = (is_wrong_way(axis, present, step, broken), sign * offset > 0.0)
-        return sorted((step for step in ranks if step != present), key=ranks.__getitem__)
+        steps = sorted((step for step in ranks if step != present), key=ranks.__getitem__)
+        return [step for step in steps if not ranks[step][0]] or steps
 
     def _largest_step(self, axis: Tunable) -> float:
         if axis.role is Role.SLOW:
