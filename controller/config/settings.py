@@ -242,7 +242,8 @@ def _matches(name: str, service: str) -> bool:
     return name == service or fnmatchcase(service, name)
 
 
-PROGRAM_REPORT_S = 900.0  # its picture costs more than all ticks between two reports
+# Ticks without a new scrape, and the pictures of reports, would take most of a quiet daemon's processor time.
+_PROGRAM_SCHEDULE = {"interval_s": 5.0, "report_s": 900.0}
 FLEET_CONNECT_S = 30.0  # `plant.connect_s` of a fleet, unless that is set
 
 
@@ -319,7 +320,8 @@ class ScheduleSettings(Section):
 
     interval_s: float = _number(1.0, "s", ge=0.001, le=3600)
     """Time between two observations of a real-time plant; the model's limits assume 1 s. The embedded plant runs in
-    virtual time. With a balancer's counters, which are read every second, more than 1 counts as 1."""
+    virtual time. With a balancer's counters, which are read every second, more than 1 counts as 1. A `program` is read
+    once in each scrape interval, and has 5 s here unless it is set."""
     ticks: int = _number(300, "ticks", ge=1)
     """Length of the governing window of `iace run`: long enough for a fault, its isolation and a trial."""
     warmup_ticks: int = _number(150, "ticks", ge=1)
@@ -623,8 +625,11 @@ class Config(Section):
     def _fit_schedule(self) -> Self:
         if self.plant.kind == "fleet" and self.fleet.counts_at_balancer and self.schedule.interval_s > 1.0:
             object.__setattr__(self, "schedule", self.schedule.model_copy(update={"interval_s": 1.0}))
-        if self.plant.kind == "program" and "report_s" not in self.schedule.model_fields_set:
-            object.__setattr__(self, "schedule", self.schedule.model_copy(update={"report_s": PROGRAM_REPORT_S}))
+        if self.plant.kind == "program":
+            values = _PROGRAM_SCHEDULE | self.schedule.model_dump(exclude_unset=True)
+            object.__setattr__(
+                self, "schedule", self.schedule.model_construct(self.schedule.model_fields_set, **values)
+            )
         return self
 
     @property

@@ -28,6 +28,14 @@ QUERY_LAG_S = 120.0  # for which a query may still show the value before a write
 _log = logging.getLogger(f"iace.{__name__}")
 
 
+class NotSetError(PlantRefusedError):
+    """A command or a file has failed; the reason says all."""
+
+    def __init__(self, reason: str) -> None:
+        super().__init__("the change", reason)
+        self.args = (reason,)
+
+
 class _Write(NamedTuple):
     """A value that was sent, and has not shown yet."""
 
@@ -90,7 +98,7 @@ class DeclaredParameters(ParameterSetter):
             if self._is_due(name, value, is_trial=trial) and (failure := self._write(name, value, is_trial=trial)):
                 failures.append(failure)
         if failures:
-            raise PlantRefusedError("the change", "; ".join(failures), "the program")
+            raise NotSetError("; ".join(failures))
 
     def close(self) -> None:
         """End the threads, and close the connections."""

@@ -137,4 +137,4 @@ class Queries:
 
 
 def _no_series(selector: Selector) -> str:
-    return f"has no series: Prometheus has nothing for {selector} now; check the name, the labels and the target"
+    return f"has no series: Prometheus has nothing for {selector}; check the name, the labels and the target"

@@ -58,6 +58,9 @@ def expectations(config: Config, latest: Observation, noise: Mapping[str, float]
     if config.plant.kind == "program":
         for group in policy.groups or [None]:
             yield _step(policy if group is None else policy.of_group(group.name), latest, noise)
+    for name, table in config.parameters.items():
+        if table.set.file and not table.set.reload:
+            yield f"Warning: {name} has no set.reload, so it changes only if the program watches its file"
     for target in policy.limits.own:
         if target.window_s > LONG_WINDOW_S:
             yield f"A shorter window than {duration(target.window_s)} for {target.name} would make healing quicker"

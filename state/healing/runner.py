@@ -52,6 +52,7 @@ class TrialRunner:
         self._system = system
         self._policy = system.policy
         self._measurements = system.measurements
+        self._refusal = ""  # why the system has refused the latest write
 
     def begin(self, draft: Draft) -> None:
         """Apply the first step, which is journaled already."""
@@ -67,6 +68,7 @@ class TrialRunner:
     def replied(self, draft: Draft, replied: Replied) -> None:
         """Handle the system's reply to a write. A refused rollback is verified like any other, by the values."""
         self.writes.note_reply(replied)
+        self._refusal = replied.reason if replied.reply is Reply.REFUSED else ""
         if replied.reply is Reply.REFUSED and self.trial.stage in UNDECIDED:
             self._handle_failed_step(draft, f"the system refused the change: {replied.reason}")
 
@@ -353,7 +355,7 @@ class TrialRunner:
                 self._measurements.fading_ticks = settle_ticks + self._policy.baseline_ticks
         elif confirmed is False:
             reason = f"the last good value was not seen within {pending.waited_s:g} s"
-            self.trial.record(draft, EventKind.ROLLBACK_FAILED, reason=reason)
+            self.trial.record(draft, EventKind.ROLLBACK_FAILED, reason="; ".join(filter(None, (reason, self._refusal))))
 
     def _measure(self, draft: Draft, tick: Assessed) -> None:
         """Count a tick with the values of the latest step, and step on or judge the trial when that is due."""

@@ -21,7 +21,7 @@ import numpy as np
 
 from testbed.real.child_process import answers
 from testbed.real.real_servers import free_port
-from testbed.recipes.stack import Stack, share_over
+from testbed.recipes.stack import RECIPES, Stack, share_over
 
 PATIENCE_S = 5.0  # of a client; a request that fails counts as that long
 
@@ -51,7 +51,7 @@ daemon off;
 pid nginx.pid;
 events {{ worker_connections 1000; }}
 http {{
-  log_format times '$request_time';
+  log_format times '$status $request_time';
   access_log access.log times;
   client_body_temp_path body;
   proxy_temp_path proxy;
@@ -63,12 +63,6 @@ http {{
     location / {{ proxy_pass http://unix:{socket}; }}
   }}
 }}
-"""
-_MTAIL = """
-histogram nginx_request_seconds buckets 0.05, 0.1, 0.15, 0.2, 0.3, 0.4, 0.6, 1, 1.5, 2.5, 5, 10
-/^(?P<seconds>\\d+\\.\\d+)$/ {
-  nginx_request_seconds = $seconds
-}
 """
 _APPLICATION = """
 import random, time
@@ -216,7 +210,7 @@ class Workers(_WebStack):
         self._run_in_thread(partial(self._send_requests, port))
 
     def export(self) -> int:
-        return self.run_mtail(_MTAIL, self.directory / "nginx" / "access.log")
+        return self.run_mtail((RECIPES / "nginx.mtail").read_text(), self.directory / "nginx" / "access.log")
 
     def addresses(self) -> Mapping[str, str]:
         return {"/etc/shop/gunicorn.conf.py": str(self.settings), "/run/shop/gunicorn.pid": str(self._pid_file)}

@@ -270,6 +270,8 @@ class PlantConnection:
         if "plant" not in vars(self):  # it is created with the first connection
             return math.inf
         wait_s = self.plant.next_tick_in_s()
+        if self._pace is not None:
+            return wait_s
         is_followed = math.isfinite(wait_s) and self.job.config.schedule.interval_s <= self.plant.info.interval_s
         return wait_s if is_followed else math.inf
 
@@ -459,7 +461,7 @@ class PlantConnection:
             earlier=earlier,
         )
         if self._pace is not None and values.tick_interval_s is not None:  # or measurements would count as stale
-            values = replace(values, tick_interval_s=max(values.tick_interval_s, self._pace.interval_s))
+            values = replace(values, tick_interval_s=self._pace.interval_s)
         checks = self.follower.checks()
         if checks is not None:
             # Checks that are no longer repeated must not be shown as passed.

@@ -49,5 +49,7 @@ def _better_kpis(trial: TrialSummary, catalogue: Mapping[str, Kpi]) -> Iterator[
         if limit is None or limit.status(without[name]) is KpiStatus.HEALTHY:
             continue
         if (measured[name] - without[name]) * (limit.healthy - without[name]) > 0.0:
-            earlier = f"an estimated {without[name]:.3g}" if trial.without else quantity(without[name])
+            earlier = (
+                f"an estimated {quantity(float(f'{without[name]:.3g}'))}" if trial.without else quantity(without[name])
+            )
             yield f"{catalogue[name].label} {quantity(measured[name])} instead of {earlier}"

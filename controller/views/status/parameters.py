@@ -42,9 +42,10 @@ def explained_parameter(status: DaemonStatus, name: str) -> ExplainedParameterFi
 
 
 def _open_trial(status: DaemonStatus, name: str) -> Trial | None:
-    """The open trial of the parameter's group."""
+    """The trial of the parameter's group that is open, or whose rollback has failed."""
     group_of = status.healing.group_of
-    return next((trial for trial in status.durable.open_trials if group_of(trial.previous) == group_of([name])), None)
+    trials = status.durable.unverified_trials
+    return next((trial for trial in trials if group_of(trial.previous) == group_of([name])), None)
 
 
 def _held_back(status: DaemonStatus, fields: TunableFields) -> Iterator[str]:

@@ -131,7 +131,7 @@ def test_a_pause_ends_all_trials():
 def test_a_failed_rollback_ends_the_other_trial_and_is_repeated():
     stage, programs = both_on_trial()
     programs.refused.add("pool")
-    stage.until(E.ROLLBACK_FAILED, 300)
+    assert "it is down" in stage.until(E.ROLLBACK_FAILED, 300).data["reason"]
     stage.tick(150)
     assert (stage.state.phase, stage.state.open_trials) == (Phase.SAFE_MODE, [])
     programs.refused.clear()
