@@ -156,6 +156,9 @@ class LeftTrial(NamedTuple):
         with self._setter() as (plant, deadline_s):
             try:
                 present = plant.parameters()
+                changed = (name for name, value in trial["own"][0].items() if value != trial["previous"][name])
+                if (missing := [name for name in changed if name not in present]) and (dry_run or not is_recent):
+                    raise PlantUnavailableError(f"{', '.join(missing)} cannot be read")  # noqa: TRY301 - as if none could
             except PlantUnavailableError:
                 if dry_run or not is_recent:
                     raise

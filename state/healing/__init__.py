@@ -107,6 +107,11 @@ class HealingPolicy:
         texts = {parameter.name: parameter.problem(present.get(parameter.name)) for parameter in self.parameters}
         return {name: text for name, text in texts.items() if text}
 
+    def if_readable(self, present: Parameters | None, names: Iterable[str]) -> Parameters | None:
+        """The `present` parameters; None if a declared one of these is missing, whose value may still apply."""
+        is_complete = present is not None and all(name in present for name in self.known_names.intersection(names))
+        return present if is_complete else None
+
     def unobserved(self, present: Parameters) -> Parameters:
         """The parameters that may go back to the owner's values; that needs no approval."""
         return present.only([parameter.name for parameter in self.parameters if parameter.mode is not Mode.OBSERVE])

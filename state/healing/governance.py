@@ -74,7 +74,7 @@ class TrialGovernance(Trials):
                 silence.review(draft, tick, self._system.measurements.known, self._policy)
             if runner is None and not self._dry_run:
                 other_writers.note_reset(draft, self._policy, self._present or {})
-                self._repeater.advance(draft, self._present, tick.assessment.received_s)
+                self._repeat_rollback(draft, tick.assessment.received_s)
             # The first observation may be older than the controller's requests: a stalled system has nothing newer.
             if runner is not None and self._observation_count > 1:
                 runner.advance(draft, tick, self._cadence.tick_s)
@@ -89,7 +89,7 @@ class TrialGovernance(Trials):
         self._present = unmeasured.parameters
         with self._open_trial(draft) as runner:
             if runner is None:
-                self._repeater.advance(draft, unmeasured.parameters, unmeasured.received_s)
+                self._repeat_rollback(draft, unmeasured.received_s)
                 return
             runner.show(unmeasured.parameters)
             # The system's time stands still without ticks, so the controller's clock continues it.
@@ -195,6 +195,10 @@ class TrialGovernance(Trials):
         yield None if trial is None else self._runner
         for event in draft.events[recorded:]:
             self._system.note(event, draft.state)
+
+    def _repeat_rollback(self, draft: Draft, received_s: float) -> None:
+        if (failed := draft.state.failed_rollback) is not None:
+            self._repeater.advance(draft, self._policy.if_readable(self._present, failed.changed_names()), received_s)
 
     def _compare_with_before(self, draft: Draft, runner: TrialRunner | None) -> None:
         """Undo healing if the system stays worse than it was before, and later say whether that was the cause."""

@@ -63,6 +63,7 @@ class TrialRunner:
 
     def show(self, parameters: Parameters | None) -> None:
         """Take in the system's parameters; further ones may have been declared since the trial began."""
+        parameters = self._policy.if_readable(parameters, self.trial.journaled.changed_names())
         self.writes.shown = {} if parameters is None else parameters.only(self.trial.journaled.previous).as_dict()
 
     def replied(self, draft: Draft, replied: Replied) -> None:

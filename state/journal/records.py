@@ -489,6 +489,11 @@ class Trial:
         """The settings that the plant may have because of this trial."""
         return *filter(None, (self.proposed, self.superseded, self.requested)), *self.former_targets
 
+    def changed_names(self) -> set[str]:
+        """The parameters that may have another value than before the trial."""
+        settings = self.own_settings()
+        return {name for name, value in self.previous.items() if any(own.get(name, value) != value for own in settings)}
+
     def latest_step(self) -> tuple[Mapping[str, float], Mapping[str, float]]:
         """The values before and after a step that has not been read back."""
         return self.superseded or (*self.former_targets, self.previous)[0], self.proposed

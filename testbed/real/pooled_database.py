@@ -118,6 +118,7 @@ class PooledDatabase(ExitStack):
 
     def transaction_times_ms(self, from_s: float, until_s: float) -> list[float]:
         """How long the transactions took that ended between two Unix times, with their retries, by pgbench's log."""
+        self._require_clients()
         for log in sorted(self.directory.glob("transactions.*")):
             with log.open("rb") as file:
                 file.seek(self._read_bytes[log])
@@ -163,10 +164,14 @@ class PooledDatabase(ExitStack):
             self._clients.terminate()
             self._clients.wait()
 
-    def _totals(self) -> dict[str, int]:
+    def _require_clients(self) -> None:
+        """A client that has given up lowers the load, which would look like healing."""
         assert self._clients is not None
         assert self._clients.poll() is None, "the clients have ended"
         assert "aborted" not in (output := (self.directory / "clients.log").read_text()), output
+
+    def _totals(self) -> dict[str, int]:
+        self._require_clients()
         rows = [row for row in self.console("SHOW STATS_TOTALS") if row["database"] == DATABASE]
         return {name: sum(int(row[name]) for row in rows) for name in ("query_count", "wait_time", "query_time")}
 

@@ -31,6 +31,7 @@ class Pool(Stack):
 
     def start(self) -> None:
         self._database = self.enter_context(PooledDatabase(self.directory))
+        self._database.console("SET server_lifetime = 15")
         self.set_value(self.owners_value)
         self._database.set_load(self.loads[0])
 
@@ -48,7 +49,7 @@ class Pool(Stack):
         return self._database.pool_size
 
     def set_value(self, value: int) -> None:
-        self._database.resize(value)
+        self._database.console(f"SET default_pool_size = {value}")
 
     def excess(self, from_s: float, until_s: float) -> float:
         """Clients see only the sum of the wait and the query."""

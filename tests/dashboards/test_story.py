@@ -135,6 +135,10 @@ def test_nothing_is_cut_or_empty_when_it_is_drawn(stage, name, width, tmp_path):
         assert stage.open(name, end_s).draw(tmp_path / f"{name}-{end_s}.png", width, opens_rows=True) == []
 
 
+def test_the_parameters_are_drawn_with_their_names(stage):
+    assert {name.strip() for name in stage.at(stage.cluster, "calm", "overview").graph("Parameters")} >= {"λ1", "λ2"}
+
+
 def test_a_bad_node_is_named_at_the_top(stage):
     """The overview says who took it out, when and why, whether that helped, and what to do."""
     view = stage.at(stage.cluster, "node out", "overview")

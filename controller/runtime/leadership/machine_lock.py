@@ -21,7 +21,7 @@ from typing import NamedTuple
 from controller.runtime.endpoint import parse_endpoint
 
 ANSWER_S = 2.0  # after which the other side of a connection counts as hanging
-_POLL_S = 0.2
+_POLL_S = 0.5
 _MESSAGE_BYTES = 300
 _ASK = b"?"
 _TAKE_OVER = b"!"

@@ -31,6 +31,7 @@ class Programs(Plant):
         self.past = []
         self.unknown = set()
         self.refused = set()
+        self.unreadable = set()
         self._workers = deque([OWNERS["workers"]] * 100, maxlen=100)
         self._dice = random.Random(0)
 
@@ -48,7 +49,7 @@ class Programs(Plant):
         return [Observation(now_s, float(now_s), float(now_s), kpis, parameters=self.parameters())]
 
     def parameters(self):
-        return Parameters.of(self.values)
+        return Parameters.of(self.values).only(self.values.keys() - self.unreadable)
 
     def apply(self, parameters, **_):
         if not self.refused.isdisjoint(parameters):
@@ -148,3 +149,19 @@ def test_a_persons_values_are_tried_beside_the_trial_of_another_program():
     assert (programs.values["pool"], len(stage.state.open_trials)) == (10.0, 2)
     stage.tick(300)
     assert [record.status for record in stage.state.proposals.values()] == ["verified"]
+
+
+def test_a_step_that_makes_its_parameter_unreadable_is_taken_back_and_not_called_verified():
+    """That holds although another parameter of the same trial can be read."""
+    programs = Programs()
+    stage = LoopStage(programs, *settings_of(has_groups=False), lambda: float(len(programs.past)))
+    stage.tick(100)
+    stage.command(TryParameters({"pool": 20}))
+    stage.until(E.TRIAL_APPLIED)
+    programs.unreadable.add("pool")
+    programs.unknown.add("wait_ms")
+    stage.until(E.ROLLBACK_FAILED)
+    stage.tick(100)
+    assert (programs.values, stage.of(E.ROLLBACK_COMPLETED)) == (OWNERS, [])
+    programs.unreadable.clear()
+    stage.until(E.ROLLBACK_COMPLETED, 5)
