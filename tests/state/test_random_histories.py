@@ -49,6 +49,7 @@ HASTY = IsolationPolicy(
 HEALING = ClusterPolicy(
     trigger_ticks=2, baseline_ticks=2, settle_ticks=1, measure_ticks=2, holdoff_s=3.0, trials_max=2, verify_s=2.0
 )
+TRIAL_WITHIN_TICKS = 60  # the search first measures its baseline
 STARTING = {E.ISOLATION_INTENDED, E.RESTORATION_INTENDED, E.TRIAL_STARTED}
 ON_NODES = {E.ISOLATION_INTENDED, E.RESTORATION_INTENDED, E.RENEWAL_INTENDED}
 UNKNOWN = float("nan")
@@ -212,6 +213,14 @@ class Histories(stateful.RuleBasedStateMachine):
         self.stage.unhealthy = ("action_cost",) if cost > 0.05 else ()
         for _ in range(ticks):
             self.observe([0.2] * 6)
+
+    @stateful.rule(cost=st.sampled_from([0.08, 0.3]))
+    def step_does_not_help(self, cost):
+        """The cost stays high until the search takes a step, and for some ticks of its trial."""
+        for _ in range(TRIAL_WITHIN_TICKS):
+            if self.stage.state.trial is None:
+                self.all_healthy(1, cost=0.08)
+        self.all_healthy(10, cost=cost)
 
     @stateful.rule(number=NODES, replies=st.lists(st.sampled_from(REPLIES), max_size=2), obeys=st.booleans())
     def plant_fails(self, number, replies, obeys):

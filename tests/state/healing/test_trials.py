@@ -286,7 +286,8 @@ def test_a_rollback_that_does_not_show_holds(reply):
     assert stage.until(E.ROLLBACK_FAILED) == 11
     stage.tick(300)
     assert (stage.phase, stage.state.trial) == (Phase.SAFE_MODE, None)
-    assert stage.state.safe_mode == "a rollback failed: the last good value was not seen within 10 s"
+    cause = "; refused by the test" if reply is Reply.REFUSED else ""
+    assert stage.state.safe_mode == f"a rollback failed: the last good value was not seen within 10 s{cause}"
 
 
 def test_unknown_parameters_fail_a_trial_in_time():
