@@ -9,7 +9,9 @@ import pytest
 from metrics.kpi import Limit, Side
 from metrics.parameters import Parameters
 from state.governor_inputs import WindowClosing
-from state.healing.declarations import Target
+from state.healing import HealingPolicy
+from state.healing.declarations import Target, Tunable
+from state.healing.strategies.search.blocks import Blocks
 from state.healing.strategies.search.moves import Permissions
 from state.healing.strategies.search.remedies import Remedies
 from state.healing.strategies.search.search import Search
@@ -212,3 +214,28 @@ def test_a_trial_can_be_judged_between_a_block_and_the_next_decision():
         search.count(second, stronger, {"wait_ms": 150.0}, math.nan)
     [[median]] = search.evidence.objective.compare(USUAL).medians
     assert search.targets[0].value(median) == pytest.approx(200.0, rel=0.05)
+
+
+POOL_TARGETS = [Target.declared(name, Limit(Side.AT_MOST, 100.0), window_s=60.0) for name in ("wait_ms", "query_ms")]
+POOL = Parameters.of({"pool": 16})
+
+
+@pytest.mark.parametrize(("query_effect", "is_long_step"), [(-1, True), (1, False)])
+def test_a_trade_off_between_broken_kpis_gets_no_long_first_step(query_effect, is_long_step):
+    """Both KPIs are far outside their limits, where a long step could leave a plateau."""
+    pool = replace(Tunable.declared("pool", 2, 80, is_whole=True), affects={"wait_ms": -1, "query_ms": query_effect})
+    search = Search(HealingPolicy(parameters=(pool,)), POOL_TARGETS, POOL, Remedies())
+    for second in range(0, 200, 15):
+        search.count(second, POOL, {"wait_ms": 900.0, "query_ms": 400.0}, math.nan)
+    move = search.next_move(Permissions(POOL, [pool], lambda _: True, may_look=True, may_relax=False))
+    assert (abs(math.log(move.setting["pool"] / 16)) > math.log(1.5) + 1e-9) is is_long_step
+
+
+@pytest.mark.parametrize(("wait_ms", "ends_block"), [(650.0, False), (900.0, True)])
+def test_a_step_that_makes_a_broken_kpi_far_worse_is_judged_at_once(wait_ms, ends_block):
+    """The mean of a minute shows only a part of the harm at the first scrape."""
+    blocks = Blocks(POOL_TARGETS)
+    for second in range(0, 135, 15):
+        blocks.add(second, POOL, {"wait_ms": 600.0, "query_ms": 50.0}, math.nan)
+    block = blocks.add(135, POOL | {"pool": 24}, {"wait_ms": wait_ms, "query_ms": 50.0}, math.nan)
+    assert (block is not None) is ends_block

@@ -136,15 +136,15 @@ class Blocks:
         return np.asarray(overlaps.clip(0.0) @ is_setting)
 
     def _is_alarming(self, count: int) -> bool:
-        """Whether so many readings show that a limit has just broken by far, which should not wait for the block."""
+        """Whether so many readings show that a KPI has just become far worse, which should not wait for the block."""
         if not self.history or len(self._readings) < count:
             return False
         last = self.history[-1]
-        is_after_step = self._window_s and last.end_s <= self.stays[-1].start_s
-        alarms = (
-            np.minimum(last.levels + ALARM_RISE, ALARM_LEVEL) if is_after_step else [ALARM_LEVEL] * len(last.levels)
-        )
+        has_held = last.levels < 0.0
+        alarms = np.where(has_held, ALARM_LEVEL, math.inf)
+        if self._window_s and last.end_s <= self.stays[-1].start_s:
+            alarms = np.minimum(alarms, last.levels + ALARM_RISE)
         return any(
-            before < 0.0 and all(target.level(kpis[target.name]) > alarm for _, kpis, _ in self._readings[-count:])
-            for target, before, alarm in zip(self._targets, last.levels, alarms, strict=True)
+            all(target.level(kpis[target.name]) > alarm for _, kpis, _ in self._readings[-count:])
+            for target, alarm in zip(self._targets, alarms, strict=True)
         )

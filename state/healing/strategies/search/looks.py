@@ -18,7 +18,7 @@ from state.healing.strategies.search.incumbent import Incumbent
 from state.healing.strategies.search.moves import DOUBTFUL, LIKELY, SURE, Evidence, Move, Permissions, Reason
 from state.healing.strategies.search.objective import MARGIN, PRICE
 from state.healing.strategies.search.response_model import HORIZON_S, SATURATED_LEVEL
-from state.healing.strategies.search.space import STEP_SHARES, is_wrong_way, towards
+from state.healing.strategies.search.space import STEP_SHARES, is_trade_off, is_wrong_way, towards
 
 PAYBACK = 6.0  # a gain is taken to last so many times as long as the look for it,
 SAVING_PAYBACK = 10.0  # and a saving so many, after a calm as long as a pause of healing
@@ -85,7 +85,9 @@ class Looks:
         frontier = self._frontier(evidence, incumbent, is_saturated=is_saturated)
         unlikely: set[Parameters] = set()
         for axis in permissions.axes if blocks.present == base or not is_short else ():
-            steps = objective.space.steps(axis, base, frontier, is_bold=is_saturated or base != permissions.home)
+            # A long step can leave a plateau. In a trade-off it would also make one of the broken KPIs far worse.
+            is_bold = (is_saturated and not is_trade_off(axis, broken)) or base != permissions.home
+            steps = objective.space.steps(axis, base, frontier, is_bold=is_bold)
             candidates += [*steps, base | {axis.name: permissions.home[axis.name]}, permissions.home]
             unlikely.update(step for step in steps if is_wrong_way(axis, base, step, broken))
         comparison = objective.compare(base, *filter(permissions.may_set, candidates))

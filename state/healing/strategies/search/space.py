@@ -73,6 +73,11 @@ def is_wrong_way(axis: Tunable, old: Parameters, new: Parameters, broken: Sequen
     return bool(axis.affects) and all(axis.affects.get(kpi.name, 0) * kpi.sign * change >= 0 for kpi in broken)
 
 
+def is_trade_off(axis: Tunable, broken: Sequence[Target]) -> bool:
+    """Whether the owner expects any change of a parameter to help one of these KPIs, and to hurt another."""
+    return {axis.affects.get(kpi.name, 0) * kpi.sign for kpi in broken} >= {-1, 1}
+
+
 def is_between(setting: Parameters, one_end: Parameters, other_end: Parameters) -> bool:
     """Whether each value of a setting lies between those of two others."""
     return all((value - one_end[name]) * (value - other_end[name]) <= 0.0 for name, value in setting.items())
