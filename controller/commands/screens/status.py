@@ -6,6 +6,7 @@ It fits one screen, whatever the number of services and servers.
 from __future__ import annotations
 
 import sys
+import textwrap
 import time
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING
@@ -40,6 +41,7 @@ if TYPE_CHECKING:
 
 SERVICES_MAX = (8, 5, 3, 2, 1)  # the first number with which the status fits the terminal
 UNCHECKED_NAMED = 2
+COMMENT_WIDTH = 74  # so that a terminal breaks no comment into a line without its #
 PROMPT_ROWS = 2  # for the command and the next prompt
 WARM_UP_S = 600.0  # without measurements for longer, a server needs attention
 _UNINTERESTING = ("RUN_STARTED", "RESTARTED")
@@ -136,8 +138,7 @@ def _parameters(state: StateFields) -> Iterator[str]:
     for search in state.get("searches") or ():
         yield from (lines.pop(name) for name in search["parameters"] if name in lines)
         yield f"# for {', '.join(search['kpis'])}: {search['activity']}"
-        if search["receipt"]:
-            yield f"# {search['receipt']}"
+        yield from (f"# {part}" for part in textwrap.wrap(search["receipt"] or "", COMMENT_WIDTH))
     yield from lines.values()
 
 

@@ -71,7 +71,7 @@ def _curve(label: str, samples: Sequence[Sample], span: Span, notation: Notation
     xs = np.interp(times_ns / NS_PER_S, span, (LABELS_PX, LABELS_PX + PLOT_PX))
     ys = np.interp(values, (low, high), (CHART_PX - 2, 2))
     points = " ".join(f"{x:.0f},{height:.0f}" for x, height in zip(xs, np.asarray(ys), strict=True))
-    text = "{:.3g}".format if notation == PLAIN else notation.text
+    text = quantity if notation == PLAIN else notation.text
     return Chart(label, f"{text(low)} to {text(high)}", "curve", f"M{points}")
 
 

@@ -1,11 +1,11 @@
 """Says in a few lines what the trials of a run have healed, for its verdict."""
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 
 from controller.views.report.event_text import changes
 from controller.views.report.run_record import RunRecord
 from controller.views.report.timeline import TrialSummary
-from metrics.kpi import KPI_LABELS, Kpi, KpiStatus
+from metrics.kpi import KPI_LABELS, KpiStatus
 from metrics.number_text import quantity
 from state.journal.records import ALPHA
 from state.machine.event import EventKind
@@ -22,7 +22,7 @@ def healing_result(record: RunRecord) -> list[str]:
     notations = history.notations
     trials = [trial for trial in history.trials if trial.outcome == "kept"]
     effects |= {trial.trial: "healed" for trial in trials if _has_healed_supply(trial)}
-    figures = {trial.trial: "; ".join(_better_kpis(trial, record.catalogue)) for trial in trials}
+    figures = {trial.trial: "; ".join(_better_kpis(trial, record)) for trial in trials}
     helpful = [trial for trial in trials if trial.trial in effects and figures[trial.trial]][-TRIALS_MAX:]
     lines = [
         f"{effects[trial.trial]} by {changes(trial.before, trial.after, record.system, notations)}: "
@@ -41,15 +41,15 @@ def _has_healed_supply(trial: TrialSummary) -> bool:
     return trial.baseline.get(SUPPLY_KPI, 0.0) > DELTA_ENTROPY_MAX >= trial.measured[SUPPLY_KPI]
 
 
-def _better_kpis(trial: TrialSummary, catalogue: Mapping[str, Kpi]) -> Iterator[str]:
+def _better_kpis(trial: TrialSummary, record: RunRecord) -> Iterator[str]:
     """The KPIs that would be outside their limits without the trial, and are better with it."""
-    without, measured = trial.without or trial.baseline, trial.measured or {}
+    # The search may take a program for a queue that grows for ever, far beyond any value that was measured.
+    estimate = None if record.is_of_program else trial.without
+    without, measured, catalogue = estimate or trial.baseline, trial.measured or {}, record.catalogue
     for name in dict.fromkeys((*KPI_LABELS, *(name for name, kpi in catalogue.items() if kpi.is_own))):
         limit = catalogue[name].limit if name in catalogue.keys() & without.keys() & measured.keys() else None
         if limit is None or limit.status(without[name]) is KpiStatus.HEALTHY:
             continue
         if (measured[name] - without[name]) * (limit.healthy - without[name]) > 0.0:
-            earlier = (
-                f"an estimated {quantity(float(f'{without[name]:.3g}'))}" if trial.without else quantity(without[name])
-            )
+            earlier = f"an estimated {quantity(float(f'{without[name]:.3g}'))}" if estimate else quantity(without[name])
             yield f"{catalogue[name].label} {quantity(measured[name])} instead of {earlier}"

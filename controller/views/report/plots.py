@@ -20,7 +20,7 @@ from controller.views.report.run_summary import COUNTED, limit_text
 from controller.views.report.terms import PARAMETER_SYMBOLS
 from metrics.kpi import CATALOGUE, Kpi, KpiStatus, Side, shown
 from metrics.notation import PLAIN
-from metrics.number_text import counted
+from metrics.number_text import counted, quantity
 from state.machine.event import EventKind, Phase
 from state.qecs.declarations import COUPLINGS
 
@@ -220,7 +220,9 @@ def _kpi(row: Axes, record: RunRecord, kpi: Kpi, values: Sequence[float]) -> Non
     row.plot(times_s[: len(values)], values[: len(times_s)], color=chart.LINE, drawstyle=style)
     if math.isfinite(last := values[-1]):
         is_outside = kpi.limit is not None and kpi.limit.status(last) is not KpiStatus.HEALTHY
-        chart.label_end(row, max(last, row.get_ylim()[0]), f"{last:.3g}", _CRITICAL_LIMIT if is_outside else chart.LINE)
+        chart.label_end(
+            row, max(last, row.get_ylim()[0]), quantity(last), _CRITICAL_LIMIT if is_outside else chart.LINE
+        )
     if kpi.limit is not None:
         row.set_title(f"healthy {limit_text(kpi)}", loc="right", size=8, weight="normal", color=chart.SOFT)
         worst = row.get_ylim()[0 if kpi.limit.side is Side.AT_LEAST else 1]
@@ -262,7 +264,7 @@ def parameter_row(row: Axes, record: RunRecord, names: Sequence[str]) -> None:
         series = [values[name] for _, values in samples]
         row.step([at_s for at_s, _ in samples], [value / unit_size for value in series], where="post", color=colour)
         notation = notations.get(name, PLAIN)
-        latest = f"{series[-1]:.3g}" if notation == PLAIN else notation.text(series[-1])
+        latest = quantity(series[-1]) if notation == PLAIN else notation.text(series[-1])
         heading = f"{name if record.is_of_program else PARAMETER_SYMBOLS.get(name, name)} = {latest}"
         row.text(0.22 * number, 1.07, heading, size=9.5, color=colour, weight="bold", transform=row.transAxes)
     extent = [0.0, *(1.25 * values[name] / unit_size for _, values in samples for name in names)]

@@ -529,7 +529,7 @@ def _healing(record: RunRecord) -> Iterator[str]:
         rows.append(
             (
                 str(trial.trial),
-                changes(trial.before, trial.after, record.system, history.notations),
+                changes(trial.before, trial.after, record.system, history.notations) or "none in the end",
                 needed,
                 trial.reason,
                 *figures,

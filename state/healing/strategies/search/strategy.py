@@ -238,7 +238,7 @@ class SearchStrategy(Strategy):
         if move is None:
             return None
         if not search.broken:
-            why = Reason.ROOM if move.reason in (Reason.LOOK, Reason.BASE) else move.reason
+            why = Reason.ROOM if move.reason is Reason.LOOK else move.reason
             return Plan(Change(RELAX, move.setting, why), Need())
         reason = f"{self._policy.limits.labels(search.broken)} outside limits"
         if move.reason not in (Reason.LOOK, Reason.BASE):
