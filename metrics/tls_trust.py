@@ -1,6 +1,6 @@
 """Creates the TLS context with which every outgoing connection verifies its server."""
 
-from ssl import VERIFY_X509_STRICT, SSLContext, create_default_context
+from ssl import VERIFY_X509_STRICT, SSLContext, create_default_context, get_default_verify_paths
 
 
 def trust_context(*, cafile: str | None = None, cadata: str | None = None) -> SSLContext:
@@ -12,3 +12,8 @@ def trust_context(*, cafile: str | None = None, cadata: str | None = None) -> SS
     context = create_default_context(cafile=cafile, cadata=cadata)
     context.verify_flags &= ~VERIFY_X509_STRICT
     return context
+
+
+def trusted_file() -> str | None:
+    """Return the file of the same authorities, for a library that takes no context; None if there is none."""
+    return get_default_verify_paths().cafile

@@ -55,7 +55,8 @@ Tokens, passwords and certificates are read from files that settings name, and a
 is a secret itself, and is never shown.
 
 All HTTP requests use the proxy in `HTTP_PROXY`, `HTTPS_PROXY` or `ALL_PROXY`, except for this machine and the hosts and
-networks in `NO_PROXY`. `SSL_CERT_FILE` replaces the system's trusted authorities, also for mail.
+networks in `NO_PROXY`. `SSL_CERT_FILE` replaces the system's trusted authorities, also for mail, the shipped programs
+and PostgreSQL with `sslmode=verify-full`.
 
 ```toml
 [isolation]

@@ -15,6 +15,7 @@ second or more: use a `schedule.interval_s` of 10 or more, and raise `plant.dead
 """
 
 import json
+import os
 import re
 import subprocess
 import sys
@@ -29,6 +30,8 @@ NO_TAG = (
     "deleted the tag, add iace/ and iace-weight/ to the key_prefixes of its ignore_tags\n"
 )
 rule, verb, *chosen = sys.argv[1:]
+if "SSL_CERT_FILE" in os.environ:  # the authorities that IACE trusts; aws has its own variable for them
+    os.environ.setdefault("AWS_CA_BUNDLE", os.environ["SSL_CERT_FILE"])
 
 
 def aws(operation: str, *arguments: str) -> Any:  # noqa: ANN401 - each operation has its own answer

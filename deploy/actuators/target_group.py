@@ -29,6 +29,8 @@ NO_SERVER = "192.0.2.1:80"  # an address that is reserved for examples
 RETURNING = "returning"  # instead of a mark: IACE has readmitted the target, and AWS does not take it yet
 OUT = ("draining", "unused")
 group, verb, *chosen = sys.argv[1:]
+if "SSL_CERT_FILE" in os.environ:  # the authorities that IACE trusts; aws has its own variable for them
+    os.environ.setdefault("AWS_CA_BUNDLE", os.environ["SSL_CERT_FILE"])
 
 
 def aws(service: str, operation: str, *arguments: str) -> Any:  # noqa: ANN401 - each operation has its own answer

@@ -22,6 +22,7 @@ from typing import TYPE_CHECKING, Any
 
 from controller.runtime.leadership.plant_lease import Identity
 from metrics.errors import ConfigInvalidError, JournalAwayError, NotLeaderError, StoreFailedError
+from metrics.tls_trust import trusted_file
 
 if TYPE_CHECKING:
     import psycopg
@@ -108,7 +109,7 @@ class Database:
 
     def _connected(self) -> psycopg.Connection[tuple[Any, ...]]:
         if self._connection is None or self._connection.closed:
-            with _private_files(self._url) as url:
+            with _private_files(_with_authorities(self._url)) as url:
                 self._connection = _bounded_connection().connect(
                     url,
                     autocommit=True,
@@ -122,6 +123,18 @@ class Database:
         connection, self._connection = self._connection, None
         if connection is not None:
             connection.close()
+
+
+def _with_authorities(url: str) -> str:
+    """The address with IACE's trusted authorities, if libpq is to verify the server and has none of its own."""
+    from psycopg.conninfo import conninfo_to_dict, make_conninfo  # noqa: PLC0415 - an optional extra
+
+    parameters = conninfo_to_dict(url)
+    is_verified = parameters.get("sslmode", os.environ.get("PGSSLMODE")) == "verify-full"
+    is_named = "sslrootcert" in parameters or "PGSSLROOTCERT" in os.environ
+    if not is_verified or is_named or (Path.home() / ".postgresql/root.crt").exists():
+        return url
+    return make_conninfo(url, sslrootcert=trusted_file())
 
 
 @contextmanager

@@ -21,11 +21,11 @@ import ssl
 import sys
 from dataclasses import asdict, dataclass, field, replace
 from http import HTTPStatus
-from typing import TYPE_CHECKING, Any, NoReturn
+from typing import TYPE_CHECKING, Any, NoReturn, cast
 from urllib.parse import parse_qs, quote, urlsplit
 
 from controller.runtime.endpoint import proxy_for
-from metrics.tls_trust import trust_context
+from metrics.tls_trust import trust_context, trusted_file
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -140,7 +140,10 @@ def _service(url: str) -> NotifyBase | None:
     pictures = {"image_url_mask": "", "image_url_logo": "", "image_path_mask": False}
     names = {"app_id": "IACE", "app_desc": "IACE", "app_url": ""}
     settings: dict[str, Any] = {**pictures, **names, "http_redirects": False, "interpret_emojis": False}
-    return Apprise.instantiate(url, asset=AppriseAsset(**settings), suppress_exceptions=False)
+    service: Any = Apprise.instantiate(url, asset=AppriseAsset(**settings), suppress_exceptions=False)
+    if service is not None and _is(service, "NotifyMQTT"):  # it would take the system's file despite SSL_CERT_FILE
+        service.ca_certs = trusted_file()
+    return cast("NotifyBase | None", service)
 
 
 def _is(service: NotifyBase, *names: str) -> bool:

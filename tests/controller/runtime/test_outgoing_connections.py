@@ -1,6 +1,7 @@
 """Every client of IACE trusts the same authorities, and follows the same rule for proxies."""
 
 import os
+import runpy
 import socketserver
 import ssl
 import subprocess
@@ -14,6 +15,7 @@ from controller.balancers.kubernetes.credentials import Credentials
 from controller.config import loader
 from controller.runtime.endpoint import parse_endpoint
 from controller.runtime.http_client import Transport
+from controller.runtime.leadership.election import Database
 from controller.views.alerting.delivery import deliver
 from controller.views.alerting.notifications import TEST
 from controller.views.telemetry.final_metrics import FinalMetrics
@@ -100,6 +102,13 @@ def list_at_consul(address):
     subprocess.run(command, check=False, capture_output=True)
 
 
+def ask_postgresql(address):
+    with closing(
+        Database(f"postgresql://iace@{address}/iace?sslmode=verify-full&sslnegotiation=direct", 60.0)
+    ) as journal:
+        journal.execute("SELECT 1")
+
+
 CLIENTS = {
     "Prometheus, plants, balancers and the API": get,
     "Kubernetes": lambda address: get(address, trust=Credentials("", "", Path(os.environ["SSL_CERT_FILE"])).trust),
@@ -109,7 +118,9 @@ CLIENTS = {
     "InfluxDB": write_to_influxdb,
     "Pushgateway": push,
     "consul.py": list_at_consul,
+    "PostgreSQL": ask_postgresql,
 }
+WITHOUT_PROXY = ("mail", "PostgreSQL")  # they are no HTTP
 CASES = {  # the host, its authority, NO_PROXY, and the handshakes: whether at the server, and whether through the proxy
     "this machine": ("localhost", "company", "", (True, False)),
     "an unknown authority": ("localhost", "stranger", "", (False, False)),
@@ -120,10 +131,10 @@ CASES = {  # the host, its authority, NO_PROXY, and the handshakes: whether at t
 
 @pytest.mark.parametrize(
     ("client", "case"),
-    [(client, case) for client in CLIENTS for case in CASES if (client, case) != ("mail", "another machine")],
+    [(client, case) for client in CLIENTS for case in CASES if client not in WITHOUT_PROXY or CASES[case][0] != REMOTE],
 )
 def test_a_client_follows_the_common_rules(client, case, certificates, monkeypatch):
-    """A company's authority is enough. Mail is no HTTP, and has no proxy."""
+    """A company's authority is enough."""
     host, authority, exceptions, expected = CASES[case]
     monkeypatch.setattr("metrics.export.exporter.PUSH_DEADLINE_S", 60.0)
     for name in [name for name in os.environ if name.upper().endswith(("_PROXY", "_CA_BUNDLE"))]:
@@ -136,6 +147,20 @@ def test_a_client_follows_the_common_rules(client, case, certificates, monkeypat
             CLIENTS[client](f"{host}:{server.port}")
     assert (server.handshakes > 0, proxy.handshakes > 0) == expected
     assert (server.connections > 0, proxy.connections > 0) == (host != REMOTE, host == REMOTE)
+
+
+@pytest.mark.parametrize("program", ["target_group.py", "listener_rule.py"])
+def test_aws_gets_the_same_authorities(program, monkeypatch):
+    """It does not read SSL_CERT_FILE itself. No command runs here."""
+
+    def end_with_authorities(*_, **__):
+        sys.exit(os.environ.get("AWS_CA_BUNDLE"))
+
+    monkeypatch.setattr(os, "environ", {"SSL_CERT_FILE": "company.crt"})
+    monkeypatch.setattr(subprocess, "run", end_with_authorities)
+    monkeypatch.setattr(sys, "argv", [program, "arn", "nodes"])
+    with pytest.raises(SystemExit, match=r"^company\.crt$"):
+        runpy.run_path(str(ROOT / "deploy/actuators" / program))
 
 
 def test_only_one_module_creates_the_context_of_a_client():
