@@ -228,8 +228,10 @@ class Usual:
 
     Attributes:
         time_ms: the response time of a typical server at the present load; NaN while that is unknown.
-        measured_ms: the same without an allowance for more load than it has calmly had. Texts state this one.
+        measured_ms: the same without an allowance for more load than it has calmly had.
             It is NaN while it is a first impression.
+        calm_ms: what such a server took in the last calm minutes; NaN in the first hours. Texts state this one,
+            because what is usual is a judgement, and often differs from what users have had.
         allowed_ms: a longer one that is no problem now, as it recurs at this time or has just been accepted; else 0.
         carried_rate: the most good answers a second that such servers have each given in calm time; 0 if unknown.
         slowdown: None unless the service is slower than all of that.
@@ -240,6 +242,7 @@ class Usual:
 
     time_ms: float = math.nan
     measured_ms: float = math.nan
+    calm_ms: float = math.nan
     allowed_ms: float = 0.0
     carried_rate: float = 0.0
     slowdown: Slowdown | None = None

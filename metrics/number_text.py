@@ -29,12 +29,12 @@ def percent(share: float) -> str:
     return f"{percent:.{digits}f}".removesuffix(".0") + " %"
 
 
-def time_beside_usual(time_ms: float | None, usual_ms: float | None) -> str:
-    """A service's response time, such as "requests take 352 ms, usually 48 ms"; "" if that is unknown."""
+def response_time_text(time_ms: float | None, calm_ms: float | None) -> str:
+    """A service's response time, such as "requests take 352 ms, and took 48 ms before"; "" if that is unknown."""
     if time_ms is None:
         return ""
-    usually = "" if usual_ms is None else f", usually {_milliseconds(usual_ms)}"
-    return f"requests take {_milliseconds(time_ms)}{usually}"
+    before = "" if calm_ms is None else f", and took {_milliseconds(calm_ms)} before"
+    return f"requests take {_milliseconds(time_ms)}{before}"
 
 
 def _milliseconds(time_ms: float) -> str:

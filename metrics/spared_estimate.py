@@ -12,7 +12,7 @@ if TYPE_CHECKING:  # they import NumPy, and `iace status` reads the totals witho
 SPARED_NOTE = "spared_requests"
 PREFIX = "node."
 # Of the series, by the fields of `RequestTotals`.
-ENDS = (".avoided_failed", ".avoided_slow", ".failed", ".slow", ".least_failed", ".least_slow", ".most_avoided")
+ENDS = (".avoided_failed", ".avoided_slow", ".failed", ".slow", ".least_failed", ".least_slow")
 # The sum of the first two. Reports do not read it, because earlier releases also wrote it for drains that did not help.
 AVOIDED_END = ".avoided"
 
@@ -24,7 +24,6 @@ class RequestTotals(NamedTuple):
         spared_failed, spared_slow: the best guess, which only JSON has.
         failed, slow: those that users got.
         least_failed, least_slow: the spared requests of the times in which the fault is known to have lasted.
-        most: the spared requests of both kinds if it has lasted through every drain.
     """
 
     spared_failed: float = 0.0
@@ -33,7 +32,6 @@ class RequestTotals(NamedTuple):
     slow: float = 0.0
     least_failed: float = 0.0
     least_slow: float = 0.0
-    most: float = 0.0
 
     @property
     def spared(self) -> float:

@@ -29,7 +29,7 @@ from controller.views.report.event_text import (
 )
 from controller.views.report.fitted_text import FittedTable, text_grid
 from controller.views.report.problem_history import CRITICAL, problems_text
-from controller.views.report.request_totals import spared_at_server, totals_notes, totals_rows
+from controller.views.report.request_totals import spared_at_servers, totals_notes, totals_rows
 from metrics.number_text import counted, moment, percent, quantity
 from metrics.shell_text import iace_command
 from metrics.time_text import date_time, date_time_and_age, duration, unix_time
@@ -429,8 +429,8 @@ def _benefit_lines(document: ShownReport) -> Iterator[str]:
     """What the isolations have gained, how often operators undid them, and which ones a limit prevented."""
     repairs = document.get("repairs", [])
     if avoided := document.get("avoided"):
-        ranked = sorted(avoided, key=lambda saving: -saving["requests"])
-        yield f"Bad requests that this spared clients: {named(list(map(spared_at_server, ranked)))}"
+        if spared := spared_at_servers(avoided):
+            yield f"Bad requests that this spared clients: {named(spared)}"
     elif document.get("isolated") and not any(action.get("helped") for action in (*document["isolated"], *repairs)):
         yield "The service as a whole has shown no benefit of that so far"
     if harmful := [

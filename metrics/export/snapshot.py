@@ -94,7 +94,7 @@ class ServiceSample:
         release_failing: the servers that were started last fail more often than the older ones.
         avoidable: bad requests since the start at servers that would have been isolated in mode "act".
         reduced: servers in service that get only a part of their requests, because IACE has reduced their weight.
-        requests_per_s, response_s, usual_s: its requests, their mean duration and the usual one; NaN if unknown.
+        requests_per_s, response_s, usual_s: its requests, their mean duration and the last calm one; NaN if unknown.
     """
 
     service: str

@@ -22,10 +22,10 @@ from metrics.figures import SharedFault
 from metrics.fleet.account import Accounts
 from metrics.fleet.coverage import served, valid_counts
 from metrics.fleet.model import limit_nats, nats_against
-from metrics.fleet.service_times import known_ms, mean_times, usual_ms_of
+from metrics.fleet.service_times import calm_ms_of, known_ms, mean_times
 from metrics.fleet.statistics import TINY, group_limits, group_quantile
 from metrics.kpi import ERROR_RATIO, SLOW_RATIO
-from metrics.number_text import percent, time_beside_usual
+from metrics.number_text import percent, response_time_text
 from metrics.observation import Fleet, Floats, Indices, RequestCounts, Topology, in_both
 from metrics.small_arrays import clipped, has_any
 
@@ -145,7 +145,7 @@ class GroupFailures:
             extent = " on more than half of its servers" if sizes[group] > 1 else ""
             if not counts.counts_requests:
                 time_ms = mean_times(fleet.counts, topology.cluster_of.astype(np.intp), groups).time_ms[group]
-                times = time_beside_usual(known_ms(time_ms), usual_ms_of(fleet.counts, service))
+                times = response_time_text(known_ms(time_ms), calm_ms_of(fleet.counts, service))
                 return f"{counts.name}: {times or f'responses are {counts.meaning}{extent}'}"
             share_text = f"{percent(share[group])} of requests {counts.meaning_in(service)}"
             usually = f", usually {percent(usual_share[group])}" if is_known[group] else ""

@@ -8,7 +8,7 @@ import numpy as np
 from metrics.figures import FAILURES_MIN, MANY_LATE, Account, BlindSpot
 from metrics.findings import Findings, Unjudged
 from metrics.fleet.coverage import seen
-from metrics.fleet.service_times import known_ms, mean_times, usual_ms_of
+from metrics.fleet.service_times import calm_ms_of, known_ms, mean_times
 from metrics.fleet.service_totals import DEVIATIONS
 from metrics.kpi import ERROR_RATIO, SLOW_RATIO, Kpi, KpiStatus, Limit
 from metrics.observation import Bools, Floats, NodeId, RequestCounts, ServiceId, Topology
@@ -26,8 +26,8 @@ class OverLimit:
         meaning: what makes a request bad, as in `RequestCounts`.
         is_at_balancer: whether the requests fail at the balancer, without an error of a server.
         main_source: the server that has most of them, if the others together stay within the limit.
-        time_ms, usual_ms: if `is_share_of_time`, the service's response time and its usual one; None if unknown. Texts
-            state these, since a share of the time says little about what users get.
+        time_ms, calm_ms: if `is_share_of_time`, the service's response time, and that of its last calm minutes; None
+            if unknown. Texts state these, since a share of the time says little about what users get.
     """
 
     kpi: str
@@ -39,7 +39,7 @@ class OverLimit:
     is_at_balancer: bool = False
     main_source: NodeId | None = None
     time_ms: float | None = None
-    usual_ms: float | None = None
+    calm_ms: float | None = None
 
 
 def over_limits(
@@ -169,7 +169,7 @@ def _of_servers(
             main_source=_main_source(findings, topology, counts, index, limit.healthy),
         )
         if over.is_share_of_time:
-            over = replace(over, time_ms=known_ms(times_ms[index]), usual_ms=usual_ms_of(findings.counts, service))
+            over = replace(over, time_ms=known_ms(times_ms[index]), calm_ms=calm_ms_of(findings.counts, service))
         yield service, over
 
 

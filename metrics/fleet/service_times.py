@@ -69,7 +69,7 @@ def known_ms(time_ms: float) -> float | None:
     return None if np.isnan(time_ms) else round(float(time_ms), 1)
 
 
-def usual_ms_of(counts: Counts, service: str) -> float | None:
-    """The usual response time of a service; None while that is unknown."""
+def calm_ms_of(counts: Counts, service: str) -> float | None:
+    """The response time of a service in its last calm minutes; None while that is unknown."""
     usual = counts.usual.get(service)
-    return None if usual is None else known_ms(usual.measured_ms)
+    return None if usual is None else known_ms(usual.calm_ms)

@@ -286,7 +286,7 @@ class ServiceConditions:
         figures = {
             **condition.figures,
             "slowdown": self._as_users_see_it(slowdown, index),
-            "usual_ms": self._view.findings.counts.usual[name].measured_ms,
+            "earlier_ms": self._view.findings.counts.usual[name].measured_ms,
         }
         return replace(condition, figures=figures)
 

@@ -9,7 +9,7 @@ from collections.abc import Mapping
 import numpy as np
 
 from metrics.fleet.service_limits import answers_too_late, has_failed_until_now, is_too_slow
-from metrics.kpi import ERROR_RATIO, Kpi
+from metrics.kpi import ERROR_RATIO, SLOW_RATIO, Kpi
 from metrics.observation import ServiceId
 from state.governor_inputs import NodeView
 from state.nodes.guards.guards import Guard
@@ -54,6 +54,9 @@ class ServiceHealth:
         kpi = self._catalogue.get(ERROR_RATIO)
         if account is None or kpi is None or kpi.alert_limit is None:
             return False
+        slow = self._catalogue.get(SLOW_RATIO)
+        if slow is not None and slow.alert_limit is not None and account.slow_share > slow.alert_limit.healthy:
+            return False  # that proves no problem yet, but no health either
         return account.sees_users and not account.may_have_lost_users and account.share <= kpi.alert_limit.healthy
 
     def _doubt(self, name: ServiceId, index: int) -> Condition | None:

@@ -377,10 +377,17 @@ def test_a_configuration_is_read_without_a_complaint(stored, release, monkeypatc
     load(stored / release / "iace.toml")
 
 
+# What the last release offered and this one does not, with its name in the changelog's upgrade step.
+WITHDRAWN = {
+    "data.avoided.spared_range.most": "spared_range.most",
+    "data.totals.spared_range.most": "spared_range.most",
+}
+
+
 @pytest.mark.proof
 @pytest.mark.process
 def test_nothing_that_was_offered_is_gone(tmp_path):
-    """All commands, flags, settings, routes with their fields, and metrics of the last release still exist."""
+    """All commands, flags, settings, routes with their fields, and metrics of the last release exist, but for those."""
     command = [
         sys.executable,
         ROOT / "tests/support/surface.py",
@@ -389,7 +396,8 @@ def test_nothing_that_was_offered_is_gone(tmp_path):
         RELEASED / RELEASES[-1] / "surface.json",
     ]
     result = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False, timeout=800)
-    assert (result.stdout, result.returncode) == ("everything is still there\n", 0), result.stderr
+    assert [line.rpartition(": ")[2] for line in result.stdout.splitlines()] == list(WITHDRAWN), result.stderr
+    assert [name for name in WITHDRAWN.values() if f"`{name}`" not in (ROOT / "CHANGELOG.md").read_text()] == []
 
 
 @pytest.mark.parametrize("release", ["344d1468", "f4ce911f"])

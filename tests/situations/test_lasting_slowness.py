@@ -67,7 +67,7 @@ def site():
 
 def assert_slow(service):
     """Check the figures in its problem, and its account."""
-    now_ms, before_ms = map(int, re.search(r"takes (\d+) ms, usually (\d+) ms, since ", service["problem"]).groups())
+    now_ms, before_ms = map(int, re.search(r"takes (\d+) ms instead of (\d+) ms, since ", service["problem"]).groups())
     assert (now_ms, before_ms) == pytest.approx((400, 40), rel=0.25)
     assert service["account"]["slow"] > 0.9 * service["account"]["good"]
     assert not service["is_healthy"]
@@ -111,7 +111,7 @@ def test_a_new_normal_is_said(site, tmp_path):
     with VirtualDaemon(tmp_path, {}) as daemon:
         service = site.govern(daemon, 90)
     assert (service["problem"], service["is_healthy"], service["new_normal"]["by"]) == (None, True, "ann")
-    assert service["usual_ms"] == pytest.approx(400, rel=0.25)
+    assert "usual_ms" not in service
     assert len(site.messages) == 2
     assert service["new_normal"]["text"] in site.messages[-1].text
     assert "Resolved" not in site.messages[-1].text

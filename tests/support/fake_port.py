@@ -177,7 +177,7 @@ class FakePort:
             return None
         report = {"avoidable_requests": last_s, "would_isolate": [], "healthy": [], "isolated": []}
         requests = {"with_iace": 0, "spared": 0}
-        spared = dict.fromkeys(("least", "most", "least_failed", "most_failed"), 0)
+        spared = dict.fromkeys(("least", "least_failed"), 0)
         totals = {"incidents": 0, "failed": requests, "slow": requests, "spared_range": spared, "not_estimated": []}
         return {"service": service, "mode": "observe", "since": None, "since_s": 1.0, "totals": totals, **report}
 

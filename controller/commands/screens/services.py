@@ -19,7 +19,7 @@ from controller.views.report.event_text import (
     headline,
 )
 from controller.views.report.fitted_text import ShortLine
-from metrics.number_text import counted
+from metrics.number_text import counted, response_time_text
 
 if TYPE_CHECKING:
     from controller.views.answers.servers import ClusterFields
@@ -60,7 +60,7 @@ def overview(
         )
     if counts["healthy"]:
         names = f": {', '.join(healthy)}" if healthy else ""
-        parts.append(line(f"{counted(int(counts['healthy']), 'service')} healthy{names}", "green"))
+        parts.append(line(f"{counted(int(counts['healthy']), 'service')} without a known problem{names}", "green"))
     return Group(*parts)
 
 
@@ -150,6 +150,6 @@ def _health(service: ServiceFields) -> str:
         return f"not judged: {service['unjudged']}"
     if unseen:
         return f"no measurements of {counted(unseen, 'server')}"
-    if service.get("is_healthy"):
-        return "healthy"
-    return "; ".join(["no bad server", *bad_shares({"error_ratio": service["error_ratio"]}, None, blind_spot(service))])
+    # The figures replace a verdict such as "healthy", which slowness that IACE has missed would make untrue.
+    failed = bad_shares({"error_ratio": service["error_ratio"]}, None, blind_spot(service))
+    return "; ".join(filter(None, ["no bad server", *failed, response_time_text(service.get("response_ms"), None)]))

@@ -37,10 +37,9 @@ class ZoneShiftFields(TypedDict):
 
 
 class SparedRange(TypedDict):
-    """The range in which the number of spared requests lies, since IACE cannot see a fault end during a drain."""
+    """Lower bounds of the spared requests, since IACE cannot see a fault end during a drain."""
 
     least: Annotated[int, "The failed or slow requests of the times in which the fault is known to have lasted.", 400]
-    most: Annotated[int, "Those if it has lasted through every drain.", 700]
     least_failed: Annotated[int, "The failed requests among `least`.", 400]
 
 
@@ -49,7 +48,7 @@ class AvoidedFields(TypedDict):
 
     node: Annotated[str, "The server.", SERVER]
     requests: Annotated[float, "An estimate of their number.", 860.0]
-    spared_range: Annotated[SparedRange, "The range in which that number lies."]
+    spared_range: Annotated[SparedRange, "Its lower bounds."]
 
 
 class UndoneReason(TypedDict):

@@ -70,7 +70,7 @@ class ServiceFields(ServiceAdviceFields, SpeedFields, UsualFields):
     deployment: Annotated[PauseFields | None, "Its announced deployment; null without one."]
     error_ratio: Annotated[float | None, "Share of failed requests in its `account`; null: not known."]
     account: NotRequired[Annotated[AccountFields | None, "Its latest requests; null if nothing counts failures."]]
-    is_healthy: NotRequired[Annotated[bool, "Whether it has no problem, and its account shows that users are served."]]
+    is_healthy: NotRequired[Annotated[bool, "Whether IACE knows no problem, and its account is within the limits."]]
     slow_ratio: Annotated[float | None, "Share of slow requests; null: not known."]
     slow_share_of: NotRequired[
         Annotated[str | None, "What `slow_ratio` is a share of: requests, or the time.", "requests"]

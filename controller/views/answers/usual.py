@@ -14,7 +14,7 @@ class NewNormalFields(TypedDict):
 class UsualFields(TypedDict):
     """What is usual for a service."""
 
-    usual_ms: NotRequired[Annotated[float, "The usual response time of a typical server at the present load.", 40.0]]
+    usual_ms: NotRequired[Annotated[float, "With a problem: what a typical server took in the minutes before.", 40.0]]
     new_normal: NotRequired[
         Annotated[NewNormalFields | None, "Slowness that was accepted within the last day; null if that has ended."]
     ]

@@ -16,7 +16,7 @@ from controller.views.past.service_counts import Course, Instant, Served, Stored
 from controller.views.report.event_text import TRIALS, by_hand, changes, named, texts, times, vocabulary
 from controller.views.report.page import Rows, Timeline, rendered
 from controller.views.report.problem_history import problems_text
-from controller.views.report.request_totals import range_text, spared_range, totals_fields, totals_notes, totals_rows
+from controller.views.report.request_totals import spared_range, totals_fields, totals_notes, totals_rows
 from controller.views.report.timeline import timeline
 from metrics.findings import Finding
 from metrics.fleet.detector.signals import ERRORS
@@ -99,13 +99,13 @@ def _isolated_servers(review: Review, incidents: Iterable[Incident]) -> Iterator
 
 
 def _incident_totals(review: Review, counts: StoredCounts, incident: Incident) -> str:
-    """The bad requests of one incident, in a sentence; "" if IACE has spared none."""
+    """The bad requests of one incident, in a sentence; "" if IACE is not known to have spared any."""
     totals = counts.totals(incident.server, incident.start.plus(-1.0), incident.end or review.end)
     spared = spared_range(totals)
-    if not spared["most"]:
+    if not spared["least"]:
         return ""
-    kinds = "failed or slow" if round(totals.spared_slow) else "failed"
-    return f" IACE spared users {range_text(spared['least'], spared['most'])} {kinds} requests."
+    kinds = "failed or slow" if spared["least"] > spared["least_failed"] else "failed"
+    return f" IACE spared users at least {spared['least']:,} {kinds} requests."
 
 
 def headline(review: Review) -> str:

@@ -16,7 +16,7 @@ from controller.views.report.former_answers import former_refusal
 from metrics.figures import BlindSpot, symptom_of
 from metrics.kpi import ERROR_RATIO, KPI_LABELS, REPORTED_ERRORS, SLOW_RATIO, SLOW_TIME, Kpi
 from metrics.notation import PLAIN, Notations, from_json
-from metrics.number_text import counted, moment, percent, quantity, time_beside_usual
+from metrics.number_text import counted, moment, percent, quantity, response_time_text
 from metrics.time_text import date_time, duration
 from state.journal.moves import GONE, cause_of
 from state.journal.records import EXPIRY, POLICY
@@ -286,7 +286,7 @@ def _benefit_by_shares(data: Mapping[str, Any]) -> str:
     figures = f"{data['signal']}: {share_before} of its service's requests {period}, {share_after} after"
     if data.get("is_share_of_time"):
         # A service with few answers has no response time, and neither have the events of earlier releases.
-        time = time_beside_usual(data.get("service_ms"), data.get("usual_ms"))
+        time = response_time_text(data.get("service_ms"), data.get("usual_ms"))
         figures = f"{data['signal']}: {f'now {time}' if time else 'by the response times of its service'}"
     if "rejected_share" in data:
         figures += f"; users now get a 4xx for {percent(data['rejected_share'])} of their requests"
@@ -332,7 +332,7 @@ def headline(service: ServiceFields) -> str:
     name = f"{service['service']}: " if service["service"] else ""
     parts = [f"{name}{in_service} of {service['nodes']} servers in service"]
     parts += bad_shares(service, service.get("slow_share_of"), blind_spot(service))
-    parts.append(time_beside_usual(service.get("response_ms"), service.get("usual_ms")))
+    parts.append(response_time_text(service.get("response_ms"), service.get("usual_ms")))
     if slow_requests := service.get("slow_requests"):
         parts.append(f"{counted(slow_requests, 'request')} took far longer than at other servers")
     return "; ".join(filter(None, parts))

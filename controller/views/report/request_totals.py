@@ -3,6 +3,7 @@
 `metrics/fleet/spared/` estimates them, for the servers that have an incident.
 """
 
+from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 from controller.views.answers.service_report import AvoidedFields, RequestsFields, SparedRange, TotalsFields
@@ -12,14 +13,10 @@ from metrics.store.rollups import NS_PER_S, Aggregate, Reader
 
 
 def spared_range(totals: RequestTotals) -> SparedRange:
-    """The ends of the range that reports state. Earlier releases have stored none, so theirs begins at 0."""
-    least_failed = min(totals.least_failed, totals.spared_failed)
-    least_slow = min(totals.least_slow, totals.spared_slow)
-    return {
-        "least": round(least_failed) + round(least_slow),
-        "most": max(round(totals.most), round(totals.spared_failed) + round(totals.spared_slow)),
-        "least_failed": round(least_failed),
-    }
+    """The lower bounds that reports state. Early releases have stored none, so theirs are 0."""
+    least_failed = round(min(totals.least_failed, totals.spared_failed))
+    least_slow = round(min(totals.least_slow, totals.spared_slow))
+    return {"least": least_failed + least_slow, "least_failed": least_failed}
 
 
 def totals_fields(incidents: int, by_server: Mapping[str, RequestTotals], isolated: Iterable[str]) -> TotalsFields:
@@ -40,49 +37,35 @@ def totals_fields(incidents: int, by_server: Mapping[str, RequestTotals], isolat
 
 
 def totals_rows(periods: Sequence[TotalsFields]) -> list[list[str]]:
-    """The table of the bad requests in these totals together, with its headings; empty if there are none.
-
-    The requests at a slow server might have timed out instead. So beside slow ones, failed ones have no upper end.
-    """
+    """The table of the bad requests in these totals together, with its headings; empty if there are none."""
     got_failed = sum(totals["failed"]["with_iace"] for totals in periods)
     got_slow = sum(totals["slow"]["with_iace"] for totals in periods)
-    ranges = [totals["spared_range"] for totals in periods]
-    least = sum(spared["least"] for spared in ranges)
-    most = sum(spared["most"] for spared in ranges)
-    least_failed = sum(spared["least_failed"] for spared in ranges)
-    headings = ["at bad servers", "with IACE", "balancer alone", "spared"]
-
-    def row(label: str, got: int) -> list[str]:
-        return [label, f"{got:,}", range_text(got + least, got + most), range_text(least, most)]
-
-    if not got_slow and not any(totals["slow"]["spared"] for totals in periods):
-        return [headings, row("failed requests", got_failed)] if got_failed or most else []
-    rows = [headings]
+    least = sum(totals["spared_range"]["least"] for totals in periods)
+    least_failed = sum(totals["spared_range"]["least_failed"] for totals in periods)
+    rows = []
     if got_failed or least_failed:
-        spared = f"at least {least_failed:,}" if least_failed else "unknown"
-        rows.append(["failed requests", f"{got_failed:,}", f"at least {got_failed + least_failed:,}", spared])
-    return [*rows, row("failed or slow requests", got_failed + got_slow)]
+        rows.append(_row("failed requests", got_failed, least_failed))
+    if got_slow or least > least_failed:
+        rows.append(_row("failed or slow requests", got_failed + got_slow, least))
+    return [["at bad servers", "with IACE", "balancer alone", "spared"], *rows] if rows else []
 
 
-def spared_at_server(avoided: AvoidedFields) -> str:
-    """The bad requests that the isolations of a server have spared users, such as "200 to 600 at web3"."""
-    spared = avoided["spared_range"]
-    return f"{range_text(spared['least'], spared['most'])} at {avoided['node']}"
-
-
-def range_text(least: int, most: int) -> str:
-    """A number of requests that is only known to lie between two ends."""
-    if least == most:
-        return f"{most:,}"
-    return f"{least:,} to {most:,}" if least else f"up to {most:,}"
+def spared_at_servers(avoided: Iterable[AvoidedFields]) -> list[str]:
+    """What the isolations of each server are known to have spared users, such as "at least 200 at web3"; most first."""
+    least = Counter({server["node"]: server["spared_range"]["least"] for server in avoided})
+    return [f"at least {requests:,} at {node}" for node, requests in least.most_common() if requests]
 
 
 def totals_notes(periods: Sequence[TotalsFields]) -> Iterator[str]:
     """What limits these totals, in sentences."""
     if totals_rows(periods):
-        yield "These are estimates. IACE cannot see when the fault of a drained server ends."
+        yield "These are estimates. IACE counts a drain only if the server has shown its fault again afterwards."
     if unknown := [server for totals in periods for server in totals["not_estimated"]]:
         yield f"IACE cannot tell what taking requests from {named(unknown)} has spared, and counts nothing for that."
+
+
+def _row(label: str, got: int, spared: int) -> list[str]:
+    return [label, f"{got:,}", f"at least {got + spared:,}", f"at least {spared:,}" if spared else "unknown"]
 
 
 def _requests_fields(got: float, spared: float) -> RequestsFields:

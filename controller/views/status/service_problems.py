@@ -23,7 +23,7 @@ from controller.views.status.slowdowns import acceptance_text, more_requests_tex
 from metrics.figures import MoreRequests, Slowdown
 from metrics.fleet.service_limits import OverLimit
 from metrics.kpi import ERROR_RATIO
-from metrics.number_text import counted, percent, time_beside_usual
+from metrics.number_text import counted, percent, response_time_text
 from metrics.observation import ServiceId
 from metrics.shell_text import iace_command, shell_command
 from state.nodes.changes.change import Change, ChangeKind
@@ -84,7 +84,7 @@ def service_problem(status: DaemonStatus, condition: Condition, failing: tuple[S
     else:
         cause = cause or f"since {time_text(status, began_s)}"
         # The response times replace the text of its case, which has other figures of the same slowness.
-        slower = slowdown_text(slowdown, condition.figures["usual_ms"], cause)
+        slower = slowdown_text(slowdown, condition.figures["earlier_ms"], cause)
         slower += _besides(condition.figures.get("besides", ()))
         harm = f"it {slower}"
         headline = f"{name or 'the service'} {slower}"
@@ -134,7 +134,7 @@ def _aside(reason: str) -> str:
 
 def _limit_text(over: OverLimit) -> str:
     if over.is_share_of_time:
-        text = time_beside_usual(over.time_ms, over.usual_ms) or f"responses are {over.meaning}"
+        text = response_time_text(over.time_ms, over.calm_ms) or f"responses are {over.meaning}"
     else:
         meaning = "fail at the balancer" if over.is_at_balancer else over.meaning
         text = f"{percent(over.share)} of requests {meaning}, above the limit of {percent(over.limit)}"

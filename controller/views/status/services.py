@@ -88,8 +88,15 @@ def services(status: DaemonStatus) -> list[ServiceFields]:
             fields["unjudged"] = "too few requests" if sample.servers > 1 else "a single server, which has no peers"
         elif sample.unmeasured == sample.servers:
             fields = {**fields, **advice_fields(["Run `iace doctor`: it says how to get measurements of its servers"])}
-        summaries.append(fields)
+        summaries.append(_without_needless_comparison(fields))
     return sorted(summaries, key=_urgency)
+
+
+def _without_needless_comparison(fields: ServiceFields) -> ServiceFields:
+    """A service that has an earlier response time only beside a problem."""
+    if not fields["problem"]:
+        fields.pop("usual_ms", None)
+    return fields
 
 
 def _first_notes(view: NodeView) -> dict[int, BalancerNote]:

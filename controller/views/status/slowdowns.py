@@ -16,12 +16,17 @@ from state.nodes.slowness import UNNAMED
 ROUTE_MAX = 80  # characters; clients choose them
 
 
-def slowdown_text(slowdown: Slowdown, usual_ms: float, change: str) -> str:
-    """Return what follows the name of a slow service. `change` says since when it is slow, as in "since 12:44 UTC"."""
-    usual_ms = slowdown.before_ms if math.isnan(usual_ms) else usual_ms
-    text = f"takes {slowdown.time_ms:,.0f} ms, usually {usual_ms:,.0f} ms, {change}"
-    has_crept_up = slowdown.before_ms > ALIKE_TIMES * usual_ms
-    return f"{text}; before that it took {slowdown.before_ms:,.0f} ms" if has_crept_up else text
+def slowdown_text(slowdown: Slowdown, earlier_ms: float, change: str) -> str:
+    """Return what follows the name of a slow service.
+
+    Args:
+        slowdown: its response times.
+        earlier_ms: what it took in an earlier period with a similar load, or NaN.
+        change: since when it is slow, as in "since 12:44 UTC".
+    """
+    text = f"takes {slowdown.time_ms:,.0f} ms instead of {slowdown.before_ms:,.0f} ms, {change}"
+    has_crept_up = slowdown.before_ms > ALIKE_TIMES * earlier_ms
+    return f"{text}; earlier it took {earlier_ms:,.0f} ms" if has_crept_up else text
 
 
 def more_requests_text(more: MoreRequests) -> str:
@@ -43,11 +48,11 @@ def acceptance_text(service: str) -> str:
 
 
 def usual_fields(status: DaemonStatus, view: NodeView, index: int) -> UsualFields:
-    """Return the usual response time of the service at this index, and a new normal of the last day."""
+    """Return what the service at this index took in its last calm minutes, and a new normal of the last day."""
     fields: UsualFields = {}
     usual = view.findings.counts.usual.get(view.topology.services[index])
-    if usual is not None and not math.isnan(usual.measured_ms):
-        fields["usual_ms"] = round(usual.measured_ms, 1)
+    if usual is not None and not math.isnan(usual.calm_ms):
+        fields["usual_ms"] = round(usual.calm_ms, 1)
     record = status.durable.services.get(view.topology.short_name(index))
     accepted = None if record is None else record.accepted
     if accepted is not None and status.assessment and status.assessment.plant_time_s - accepted.at_s < DAY_S:

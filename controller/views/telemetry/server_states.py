@@ -111,7 +111,7 @@ def service_samples(
             avoidable=avoidable.get(name, 0.0),
             requests_per_s=account.requests / account.window_s if (account := accounts[index]) else math.nan,
             response_s=(known_ms(times_ms[index]) or math.nan) / 1000.0,
-            usual_s=counts.usual[name].measured_ms / 1000.0 if name in counts.usual else math.nan,
+            usual_s=counts.usual[name].calm_ms / 1000.0 if name in counts.usual else math.nan,
         )
         for index, (name, service) in enumerate(status.services.items())
     )

@@ -11,9 +11,9 @@ gets. They count with the server's share of bad requests, beyond that of its pee
 - Nothing counts for an operator's drain, or for one that did not help or overloaded the peers.
 - A drain outlasts a restart of IACE. So the next process continues the estimate, and counts the time in between.
 
-That is the best guess, which JSON has. Reports state a range instead. Its lower end has only the times between two
-findings of the fault, and slow requests only where a log or a histogram counts them. Its upper end takes the fault to
-last until the server has its full weight, and any request of a slow server to be slow.
+That is the best guess, which JSON has. Reports state a lower bound instead. It has only the times between two findings
+of the fault, and slow requests only where a log or a histogram counts them. No upper bound holds, since a fault may
+grow during a drain, or might have overloaded the whole service.
 
 A crash of IACE, or a downtime over `DOWNTIME_MAX_S`, loses that time and the requests that wait to be counted.
 
@@ -30,7 +30,7 @@ from metrics.observation import NodeId, Servers, Topology
 from metrics.spared_estimate import SPARED_NOTE, IsolationOutcome, SparedEstimate
 from metrics.stored_notes import read_note
 
-STORED_VERSION = 1
+STORED_VERSION = 2
 DOWNTIME_MAX_S = 900.0  # after a longer one, nothing is known of the load or the faults
 
 
@@ -62,7 +62,8 @@ class SparedRequests(SparedEstimate):
 
     def resume(self, text: str, unix_s: float) -> None:
         """Continue with what `stored` has returned, unless that is old; any other text is discarded."""
-        stored = read_note(SPARED_NOTE, text, {STORED_VERSION: _Stored}, "the estimate of spared requests starts again")
+        formats = dict.fromkeys((1, STORED_VERSION), _Stored)  # format 1 has a further field
+        stored = read_note(SPARED_NOTE, text, formats, "the estimate of spared requests starts again")
         if stored is None or unix_s - stored.until_s > DOWNTIME_MAX_S:
             return
         self._faults = stored.faults

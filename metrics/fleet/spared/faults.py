@@ -9,7 +9,6 @@ from metrics.figures import FAILURES_MIN
 from metrics.fleet.activity import PATIENCE_MS
 from metrics.fleet.server_load import response_ms
 from metrics.fleet.spared.readings import Reading, request_signals
-from metrics.fleet.usual.periods import ALIKE_TIMES
 from metrics.kpi import ERROR_RATIO, SLOW_RATIO
 from metrics.observation import RequestCounts
 from metrics.spared_estimate import IsolationOutcome, RequestTotals
@@ -29,10 +28,8 @@ SLOW_TIMES = 2.0  # the response time of a failing server, relative to its peers
 UNTIMED_SHARE_MIN = 0.9  # of failures, from which a server without a response time fails at once
 RECOUNTED_PART = 0.75  # of the bad requests in the window of a new fault, which the next windows show again
 SHARE_DEVIATIONS = 2.0  # by which a server's true share of failures may differ from that of its latest requests
-RETRIED_MAX = 0.5  # of the users who try again and fail again, since they give up at some point
 TIMEOUT_MS = 30_000.0  # for which a request is taken to wait at a server that gives no answers
-TIMEOUT_MIN_MS = 10_000.0  # the same for the upper end of a range
-TIMEOUT_MAX_MS = 300_000.0  # the same for its lower end
+TIMEOUT_MAX_MS = 300_000.0  # the same for the lower bound
 
 
 @dataclass(slots=True)
@@ -52,11 +49,6 @@ class _Share:
     def lowest(self) -> float:
         """The lowest share that its requests suggest."""
         return max(self.value - self._margin(), 0.0)
-
-    @property
-    def highest(self) -> float:
-        """The highest share that its requests suggest."""
-        return min(self.value + self._margin(), 1.0)
 
     def has_paused(self) -> bool:
         """Whether the requests since the server last looked bad have far fewer bad ones than its fault would cause."""
@@ -120,7 +112,6 @@ class Fault:
     _unproven_slow: float = 0.0
     _unproven_least_failed: float = 0.0
     _unproven_least_slow: float = 0.0
-    _unproven_most: float = 0.0
     _unconfirmed: float = 0.0  # requests that it has lacked since it last showed its fault, or seemed to be without it
     _limited_s: float = 0.0
     _has_helped: bool = False
@@ -174,8 +165,6 @@ class Fault:
             self._owed += lacking - credited_requests
         self._unproven_failed += credited_requests * self._failed.value * self._visible()
         self._unproven_slow += credited_requests * max(self._slow_share(reading) - self._slowed_at_peers(reading), 0.0)
-        if is_limited and not is_down and not self._is_excluded:
-            self._count_most(reading, lacking)
         self._count_least(reading, lacking, looks_bad=looks_bad)
         sees_users = reading.counts.service_requests is not None
         if not (self._has_helped or (sees_users and self._limited_s >= VERDICT_S)):
@@ -189,18 +178,18 @@ class Fault:
             spared_slow=self._unproven_slow,
             least_failed=self._unproven_least_failed,
             least_slow=self._unproven_least_slow,
-            most=self._unproven_most,
         )
         self._unproven_failed = 0.0
         self._unproven_slow = 0.0
         self._unproven_least_failed = 0.0
         self._unproven_least_slow = 0.0
-        self._unproven_most = 0.0
         return totals
 
     def _count_least(self, reading: Reading, lacking: float, *, looks_bad: bool) -> None:
         """Count the requests that it has lacked between two times at which it showed its fault."""
-        self._unconfirmed += self._with_timeout(reading, lacking, TIMEOUT_MAX_MS)
+        # By load, a server that hangs gets a new request for each timeout, which may be far longer than we assume.
+        is_timed_by_timeout = self._hangs and reading.is_chosen_by_load
+        self._unconfirmed += lacking * TIMEOUT_MS / TIMEOUT_MAX_MS if is_timed_by_timeout else lacking
         if not looks_bad:
             return
         self._unproven_least_failed += self._unconfirmed * self._failed.lowest * self._least_visible()
@@ -209,29 +198,6 @@ class Fault:
             slow_share = max(self._slow_share(reading) - self._slowed_at_peers(reading), 0.0)
             self._unproven_least_slow += self._unconfirmed * slow_share
         self._unconfirmed = 0.0
-
-    def _count_most(self, reading: Reading, lacking: float) -> None:
-        """Count a tick with less than its full weight as if its fault went on."""
-        if not lacking:
-            return
-        tick = reading.tick
-        lacking = self._with_timeout(reading, lacking, TIMEOUT_MIN_MS)
-        requests = tick.failures.total[reading.members].sum().item() * tick.passed_s
-        if self._peers_ms > ALIKE_TIMES * self._first_peers_ms:
-            # The peers queue, so its fault and the users' retries might have overloaded the whole service.
-            bad = max(requests, lacking)
-        elif self._slow_share(reading):
-            # With its full weight, a queue might have made all of its requests slow, also those that it still gets.
-            bad = lacking + reading.requests * tick.passed_s
-        else:
-            bad = lacking * self._failed.highest * self._visible()
-        # Users may try again, and meet the same server as often as at their first try.
-        again = min(bad / requests, RETRIED_MAX) if requests else 0.0
-        self._unproven_most += bad / (1.0 - again)
-
-    def _with_timeout(self, reading: Reading, lacking: float, timeout_ms: float) -> float:
-        """The lacking requests at another timeout. By load, a server that hangs gets a new request for each timeout."""
-        return lacking * TIMEOUT_MS / timeout_ms if self._hangs and reading.is_chosen_by_load else lacking
 
     def _count(self, reading: Reading) -> None:
         """Count the requests of this tick towards its shares."""

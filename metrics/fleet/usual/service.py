@@ -291,10 +291,11 @@ class ServiceMemory:
         carried_rate = self.periods.carried_rate(sample.at_s, present.calm_ms / ALIKE_TIMES) if are_alike else 0.0
         is_newly_accepted = present.former_ms > 0.0 and sample.at_s - present.accepted_at < DAY_S
         # IACE may have started during a slowdown. So its first hours only show that a slow service can be quicker.
-        is_first_impression = slowdown is None and not present.accepted_at and self.periods.calm_s() < LASTING_S
+        is_first_impression = not present.accepted_at and self.periods.calm_s() < LASTING_S
         return Usual(
             time_ms=usual_ms,
-            measured_ms=math.nan if is_first_impression else measured_ms,
+            measured_ms=math.nan if is_first_impression and slowdown is None else measured_ms,
+            calm_ms=present.calm_ms if present.calm_ms and not is_first_impression else math.nan,
             allowed_ms=allowed_ms,
             carried_rate=carried_rate,
             slowdown=slowdown,

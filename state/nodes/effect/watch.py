@@ -8,7 +8,7 @@ from dataclasses import asdict, replace
 import numpy as np
 
 from metrics.figures import FAILURES_MIN
-from metrics.fleet.service_times import known_ms, mean_times, usual_ms_of
+from metrics.fleet.service_times import calm_ms_of, known_ms, mean_times
 from metrics.observation import Bools, NodeId, ServiceId
 from state.governor_inputs import Draft, ServicePart, known
 from state.journal.baseline_records import Baseline, Symptom
@@ -249,10 +249,10 @@ class EffectWatch:
 
 
 def _response_times(part: ServicePart) -> dict[str, object]:
-    """The response time of a service now, and its usual one, where they are known."""
+    """The response time of a service now, and in its last calm minutes, where they are known."""
     topology = part.view.topology
     times = mean_times(part.view.findings.counts, topology.service_of.astype(np.intp), len(topology.services))
-    usual_ms = usual_ms_of(part.view.findings.counts, topology.services[part.index])
+    usual_ms = calm_ms_of(part.view.findings.counts, topology.services[part.index])
     return known(service_ms=known_ms(times.time_ms[part.index]), usual_ms=usual_ms)
 
 

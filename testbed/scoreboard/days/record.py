@@ -89,7 +89,7 @@ class Sent(NamedTuple):
 class StatedSpared(NamedTuple):
     """The spared requests in a report: the guess in JSON, and the range that operators read.
 
-    `most` is infinite if the report names servers for which it has no estimate.
+    `most` is infinite if the report states no upper end, or names servers for which it has no estimate.
     """
 
     guess: float

@@ -226,7 +226,7 @@ def _stated_spared(reports: Sequence[Mapping[str, Any]]) -> StatedSpared:
     return StatedSpared(
         guess,
         least=sum(spared["least"] for spared in ranges),
-        most=sum(spared["most"] for spared in ranges) if is_complete else math.inf,
+        most=sum(spared.get("most", math.inf) for spared in ranges) if is_complete else math.inf,
         least_failed=sum(spared["least_failed"] for spared in ranges),
     )
 

@@ -153,7 +153,10 @@ def test_slow_periods_are_not_called_slow_requests():
 @pytest.mark.parametrize(
     ("fields", "expected"),
     [
-        ({"response_ms": 352.0, "usual_ms": 48.2}, "0 % of requests failed; requests take 352 ms, usually 48 ms"),
+        (
+            {"response_ms": 352.0, "usual_ms": 48.2},
+            "0 % of requests failed; requests take 352 ms, and took 48 ms before",
+        ),
         ({"counts_connections": True}, "no connection broke, and failures within connections are unknown"),
         ({"response_ms": 1352.0, "slow_requests": 80}, "requests take 1,352 ms; 80 requests took far longer"),
         ({"account": {"good": 240, "bad": 0, "blind_spot": None}}, "0 % of requests failed (0 of 240)"),

@@ -143,7 +143,7 @@ def test_lasting_slowness_names_the_release(site):
     site.restart_in_turn(Fault(late_s=0.4), is_abrupt=False)
     site.govern(600)
     problem = site.service()["problem"]
-    assert re.match(r"it takes 4\d\d ms, usually 2\d ms, since a rolling restart at 00:15 UTC", problem), problem
+    assert re.match(r"it takes 4\d\d ms instead of 2\d ms, since a rolling restart at 00:15 UTC", problem), problem
 
 
 def test_a_backend_that_stops_in_use_is_an_outage_although_its_requests_move(site):

@@ -221,10 +221,9 @@ def test_the_lower_end_has_only_the_time_between_two_findings():
         service.run(3, rate=10.0, failing=1.0, looks_bad=True)
         service.run(100)
     assert service.sums["least_failed"] == pytest.approx(1000, rel=0.05)
-    assert 2000 <= service.sums["most_avoided"] < 3000
 
 
-def test_the_range_of_a_hang_allows_for_any_timeout():
+def test_the_lower_end_of_a_hang_allows_for_any_timeout():
     """With `leastconn`, the server would have got a request whenever one had timed out."""
     service = Scripted(by_load=True)
     for _ in range(2):
@@ -232,7 +231,6 @@ def test_the_range_of_a_hang_allows_for_any_timeout():
         service.run(600)
     lacking = service.sums["avoided_failed"] / 0.75  # half of the second drain counts
     assert service.sums["least_failed"] == pytest.approx(lacking / 2 / 10, rel=0.1)
-    assert service.sums["most_avoided"] == pytest.approx(3 * lacking, rel=0.1)
 
 
 def test_a_server_that_resets_connections_is_not_slow():
@@ -273,8 +271,7 @@ def test_a_relapse_is_not_diluted_by_the_good_requests_before_it():
     service.run(300, rate=10.0)
     service.run(3, rate=10.0, failing=1.0, looks_bad=True)
     service.run(100)
-    for series in ("avoided_failed", "most_avoided"):
-        assert service.sums[series] == pytest.approx(2 * first[series], rel=0.1)
+    assert service.sums["avoided_failed"] == pytest.approx(2 * first["avoided_failed"], rel=0.1)
 
 
 def test_mean_durations_give_no_lower_end_for_slow_requests():
@@ -284,7 +281,7 @@ def test_mean_durations_give_no_lower_end_for_slow_requests():
     service.run(100)
     service.run(1, rate=10.0, took_ms=500.0, looks_bad=True)
     assert service.sums["least_slow"] == 0.0
-    assert service.sums["most_avoided"] >= 1000
+    assert service.sums["avoided_slow"] > 0.0
 
 
 def test_a_slow_second_of_a_server_that_only_has_errors_is_chance():
@@ -337,7 +334,7 @@ def test_the_next_process_continues_the_estimate(downtime_s, unstored_s, spared)
 
 @pytest.mark.parametrize(
     "damage",
-    [{"version": 2}, {"until_s": None}, {"faults": []}, {"faults": {"a": {"noticed_s": "x"}}}],
+    [{"version": 3}, {"until_s": None}, {"faults": []}, {"faults": {"a": {"noticed_s": "x"}}}],
     ids=json.dumps,
 )
 def test_an_estimate_that_cannot_be_read_is_ignored(damage):
@@ -347,6 +344,17 @@ def test_an_estimate_that_cannot_be_read_is_ignored(damage):
     estimate = SparedRequests(RELAPSE_S)
     estimate.resume(json.dumps(json.loads(service.estimate.stored(NOON, is_final=True)) | damage), NOON)
     assert estimate.stored(NOON, is_final=True) == ""
+
+
+def test_an_estimate_in_format_1_is_continued():
+    """Its upper end is dropped."""
+    service = Scripted()
+    service.run(3, rate=10.0, failing=1.0, looks_bad=True)
+    note = json.loads(service.estimate.stored(NOON, is_final=True))
+    faults = {server: fault | {"_unproven_most": 9.0} for server, fault in note["faults"].items()}
+    estimate = SparedRequests(RELAPSE_S)
+    estimate.resume(json.dumps(note | {"version": 1, "faults": faults}), NOON)
+    assert json.loads(estimate.stored(NOON, is_final=True)) == note
 
 
 def test_a_daemon_reports_what_a_drain_has_spared_across_its_restart(tmp_path):
@@ -387,19 +395,22 @@ def test_the_report_begins_with_the_totals_of_all_services():
     api = totals_fields(1, {"api1": RequestTotals(50.0, 30.0, 0.0, 4.0, 50.0, 30.0)}, ["api1"])
     text = report_text({"service": "shop", "totals": shop}, {"service": "api", "totals": api})
     assert text.startswith("3 incidents in 2 services")
-    assert "failed requests 50 at least 1,600 at least 1,550 failed or slow requests 54 1,634 1,580" in text
+    assert (
+        "failed requests 50 at least 1,600 at least 1,550 failed or slow requests 54 at least 1,634 at least 1,580"
+        in text
+    )
     assert "IACE cannot tell what taking requests from web2 has spared" in text
 
 
 @pytest.mark.parametrize(
     ("totals", "row"),
     [
-        (RequestTotals(31.0, failed=16.0), "failed requests 16 16 to 47 up to 31"),  # an earlier release's guess
-        (RequestTotals(400.0, failed=16.0, least_failed=200.0, most=600.0), "failed requests 16 216 to 616 200 to 600"),
-        (RequestTotals(spared_slow=400.0, slow=16.0, most=900.0), "failed or slow requests 16 16 to 916 up to 900"),
+        (RequestTotals(31.0, failed=16.0), "failed requests 16 at least 16 unknown"),  # an earlier release's guess
+        (RequestTotals(400.0, failed=16.0, least_failed=200.0), "failed requests 16 at least 216 at least 200"),
+        (RequestTotals(spared_slow=400.0, slow=16.0), "failed or slow requests 16 at least 16 unknown"),
     ],
 )
-def test_the_report_states_spared_requests_as_a_range(totals, row):
+def test_the_report_states_spared_requests_as_a_lower_bound(totals, row):
     """The guess is only in JSON."""
     text = report_text({"service": "shop", "totals": totals_fields(1, {"web1": totals}, ["web1"])})
     assert row in text

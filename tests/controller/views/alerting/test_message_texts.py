@@ -24,7 +24,7 @@ SERVERS = ("shop/web1", "shop/web2", "shop/web3", "shop/web4")
 SLOWDOWN = Slowdown(CALM_S + 300.0, 289.0, CALM_S + 20.0, 48.0, CALM_S)
 CRAWL = MoreRequests(5.1, 8.2, "GET /export/*")
 ROLLING = Change(ChangeKind.RESTARTED, CALM_S, CALM_S + 40.0, SERVERS, 4, is_rolling=True)
-SLOW = "shop takes 289 ms, usually 48 ms, "
+SLOW = "shop takes 289 ms instead of 48 ms, "
 
 
 @pytest.fixture(scope="module")
@@ -47,7 +47,7 @@ def with_changes(status, *changes):
 
 
 def slow(name="shop", slowdown=SLOWDOWN, case="slowdown", **figures):
-    return of_service(name, figures={"case": case, "slowdown": slowdown, "usual_ms": 48.0, **figures})
+    return of_service(name, figures={"case": case, "slowdown": slowdown, "earlier_ms": 48.0, **figures})
 
 
 def moved(change, by_s):

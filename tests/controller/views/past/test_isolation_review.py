@@ -83,14 +83,14 @@ def test_the_report_names_gains_objections_and_limits():
         "isolated": [],
         "would_isolate": [],
         "avoided_requests": 300.2,
-        "avoided": [{"node": "web1", "requests": 300.2, "spared_range": {"least": 300, "most": 300}}],
+        "avoided": [{"node": "web1", "requests": 300.2, "spared_range": {"least": 300, "least_failed": 300}}],
         "undone": undone_isolations(IsolationHistory.of(isolated() + restored(200.0, "ann"))),
         "kept_in_service": kept_in_service(blocked, IsolationHistory(), lambda _at_s: "2026-01-31T12:00:00+00:00"),
     }
     console = Console(file=io.StringIO(), width=200)
     console.print(tables.reports([document | {"totals": totals_fields(1, {}, [])}], 1))
     text = console.file.getvalue()
-    assert "Bad requests that this spared clients: 300 at web1" in text
+    assert "Bad requests that this spared clients: at least 300 at web1" in text
     assert "undid 1 of 1 isolation within 15 min:\n  once: a load test" in text
     assert text.count("too few other servers would be left") == 1
 

@@ -217,7 +217,7 @@ def test_the_page_begins_with_totals_and_states_a_repetition_once(tmp_path, monk
     stage.tick(700)
     monkeypatch.setattr(StoredCounts, "totals", lambda *_: RequestTotals(1200.0, failed=30.0, least_failed=1200.0))
     review, page = reviewed(stage, ActivityStore(tmp_path / SERVERS, retention_s=3600.0))
-    assert rows_of(page)["failed requests"] == ["30", "1,230", "1,200"]
+    assert rows_of(page)["failed requests"] == ["30", "at least 1,230", "at least 1,200"]
     (repetition,) = review.repetitions
     assert page.index("balancer alone") < page.index(f"<details><summary>{repetition.text}")
     assert page.count('href="#incident-') == len(review.incidents)
