@@ -4,8 +4,6 @@ The root directory is a copy of this machine's, in memory, with its own processe
 It needs root, Debian's haproxy, and `make deb` before.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shutil

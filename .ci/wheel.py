@@ -4,8 +4,6 @@ The installation has no constraints, so pip takes the newest versions that `pypr
 the tests pass, a dependency has changed: mend IACE, or exclude that version.
 """
 
-from __future__ import annotations
-
 import shutil
 import sys
 import tempfile

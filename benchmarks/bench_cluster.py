@@ -19,8 +19,6 @@ model, and parameters apply up to six ticks late. A cluster that fails a phase b
 The violation is averaged over 300 ticks, and a cluster is *worse off* if its violation is over 0.001 higher.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

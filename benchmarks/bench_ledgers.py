@@ -6,8 +6,6 @@ or if a ledger is called damaged or too far behind while it is honest.
     python benchmarks/bench_ledgers.py --clusters 200 --first-seed 70000
 """
 
-from __future__ import annotations
-
 import argparse
 import sys
 from collections.abc import Iterable, Iterator, Sequence

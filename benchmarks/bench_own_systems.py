@@ -10,8 +10,6 @@ broken, knows the present values and the system's delay, stops at the first sett
 to its best one when its trials are used up. The table has those of its settings that did best on these very systems.
 """
 
-from __future__ import annotations
-
 import argparse
 import sys
 from collections.abc import Iterator, Sequence

@@ -25,8 +25,6 @@ counters of HAProxy, and the access log of nginx. An action has the time at whic
 second early.
 """
 
-from __future__ import annotations
-
 import argparse
 import gc
 import itertools

@@ -12,8 +12,6 @@ without IACE, which counts as at least a violation of 0.001, or 1,000 lost trans
 Each seed also draws a ledger, which is audited for seven minutes. `bench_ledgers.py` runs only these.
 """
 
-from __future__ import annotations
-
 import argparse
 import math
 import sys

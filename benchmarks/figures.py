@@ -7,8 +7,6 @@
 The file also has the command, the commit, the date and the hardware. `make docs` copies its tables into the manual.
 """
 
-from __future__ import annotations
-
 import argparse
 import importlib.util
 import json

@@ -2,8 +2,6 @@
 
 # ruff: noqa: D102 - `CommonParts` says what the methods do
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Sequence
 from functools import partial
 from pathlib import Path

@@ -7,8 +7,6 @@ free loopback ports, and ends with the demo. The configuration, the files of IAC
     python examples/demo_fleet.py --picture docs/pictures/fleet-run.png    # renews the picture in the manual
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import signal

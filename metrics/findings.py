@@ -11,8 +11,6 @@ A producer judges one tick, and so calls a node suspect at most. `state/nodes/ev
 bad.
 """
 
-from __future__ import annotations
-
 import math
 from abc import ABC, abstractmethod
 from collections.abc import Mapping, Sequence

@@ -4,8 +4,6 @@ An observation may be incomplete or wrong: a signal may be NaN, a KPI may be mis
 and a plant without nodes has no signals at all. `assessment.py` judges it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Hashable, Mapping, Sequence
 from dataclasses import dataclass, field, fields
 from enum import IntEnum, StrEnum

@@ -1,7 +1,5 @@
 """Holds the values of a system's parameters, and has the four of a QECS cluster."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Container, Iterator, Mapping
 

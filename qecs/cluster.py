@@ -11,8 +11,6 @@ thread-safe: callers that share a cluster between threads need a lock.
 Source: docs/reference/model.md sections 1 and 2.
 """
 
-from __future__ import annotations
-
 import math
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any

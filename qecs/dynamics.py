@@ -9,8 +9,6 @@ Pure: the tick and the noise are arguments, nothing is read or written elsewhere
 Source: docs/reference/model.md section 1.
 """
 
-from __future__ import annotations
-
 import math
 from dataclasses import dataclass
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """The conditions in which the cluster works."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 OFFERED_LOAD = 20.0

@@ -4,8 +4,6 @@ Faults come from scenario files and over HTTP, so every field is checked strictl
 error lists all problems. `qecs.cluster` starts and ends them. Source: docs/reference/model.md section 5.
 """
 
-from __future__ import annotations
-
 import math
 import re
 from collections.abc import Iterable, Mapping

@@ -8,8 +8,6 @@ Left out: KPIs that depend on the gravity field, which only the controller compu
 Source: docs/reference/model.md section 2.
 """
 
-from __future__ import annotations
-
 import math
 from collections import deque
 from collections.abc import Mapping, Sequence

@@ -3,8 +3,6 @@
 Clusters are contiguous and near-equal, so that a sum over a cluster is one `reduceat` and a gather is one `repeat`.
 """
 
-from __future__ import annotations
-
 import math
 from bisect import bisect_left
 

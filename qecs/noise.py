@@ -8,8 +8,6 @@ there is no Poisson draw (numpy's rejection sampler consumes as many words as th
 Source: J. Salmon et al., "Parallel random numbers: as easy as 1, 2, 3", SC 2011.
 """
 
-from __future__ import annotations
-
 from enum import IntEnum
 from typing import Any
 

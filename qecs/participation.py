@@ -3,8 +3,6 @@
 Recomputed only when one of the two changes, because it takes several passes over all nodes.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 import numpy as np

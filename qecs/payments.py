@@ -10,8 +10,6 @@ sampler cannot offer. The total variation distance to the exact distribution is 
 2e-3 at rate 5.
 """
 
-from __future__ import annotations
-
 import math
 from dataclasses import dataclass
 from typing import TYPE_CHECKING

@@ -3,8 +3,6 @@
 Every action carries the idempotency key of its durable intent, so that sending it twice has one effect.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping
 from dataclasses import asdict, dataclass, field

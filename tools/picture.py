@@ -5,8 +5,6 @@ isolation of the node, and below it is the summary at the end. Repeat this after
 code gives the same picture, which tests/project/test_docs.py checks.
 """
 
-from __future__ import annotations
-
 import contextlib
 import io
 import sys

@@ -3,8 +3,6 @@
 Both are normal runs with the same seed and the defaults of a real cluster, which makes no preventive trials.
 """
 
-from __future__ import annotations
-
 import io
 import tempfile
 from collections.abc import Sequence

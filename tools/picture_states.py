@@ -4,8 +4,6 @@ The places of the states are fixed here, and the arrows come from the machine's 
 lead to stand apart, with a note in place of these arrows. tests/project/test_docs.py checks that the file is current.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator, Mapping
 from pathlib import Path

@@ -6,8 +6,6 @@
 The exit code is 1 if a claim was untrue or an action did harm. `testbed/audit/` has the situations and the rules.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import sys

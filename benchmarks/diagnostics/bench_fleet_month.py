@@ -13,8 +13,6 @@ caches fill, do not count as growth.
     python benchmarks/diagnostics/bench_fleet_month.py [--days 30]
 """
 
-from __future__ import annotations
-
 import argparse
 import gc
 import math

@@ -8,8 +8,6 @@ fifth of each run is for learning and does not count.
     python benchmarks/diagnostics/bench_haru.py
 """
 
-from __future__ import annotations
-
 import numpy as np
 from numpy.typing import NDArray
 

@@ -9,8 +9,6 @@ begins to fail, and must be drained, so the lines have really been judged.
 The exit code is 1 if the daemon takes more than a fifth of a core.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import socket

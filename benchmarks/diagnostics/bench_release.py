@@ -7,8 +7,6 @@ cluster, and 20 servers behind one real HAProxy as a dry run.
     python benchmarks/diagnostics/bench_release.py ../release [--rounds 3] [--seconds 30] [--only run]
 """
 
-from __future__ import annotations
-
 import argparse
 import compileall
 import http.client

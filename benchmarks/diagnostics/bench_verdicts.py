@@ -13,8 +13,6 @@ counts as found if it is isolated within ten minutes, and the median delay is th
 Byar's for rates.
 """
 
-from __future__ import annotations
-
 import argparse
 import math
 import os

@@ -1,7 +1,5 @@
 """Describes a recording, compares what configurations would have done in it, and formats that as text."""
 
-from __future__ import annotations
-
 import math
 import re
 from collections import Counter

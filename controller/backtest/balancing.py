@@ -3,8 +3,6 @@
 It reads the balancer's configuration files that the backtest has, and asks a balancer that is configured.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from contextlib import closing, suppress
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Follows which nodes of a fleet are in service and since when, and notes why the others are not."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace

@@ -4,8 +4,6 @@ Servers of a single backend have their own names, such as "web1". If several bac
 server of the service "shop".
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace

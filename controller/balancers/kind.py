@@ -5,8 +5,6 @@ settings are the fields of the class. Each method imports what it needs, since m
 Its actuator builds on `driver.py`, its flag is in `balancer_flags.py`, and its page is docs/balancers/KIND.md.
 """
 
-from __future__ import annotations
-
 import math
 import re
 from abc import abstractmethod

@@ -2,8 +2,6 @@
 
 # ruff: noqa: PLC0415 - each function imports what it needs, so that a command loads no more
 
-from __future__ import annotations
-
 from abc import ABC
 from typing import TYPE_CHECKING
 

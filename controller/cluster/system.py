@@ -9,8 +9,6 @@
 
 # ruff: noqa: PLC0415 - each method imports what it needs, so that a command loads no more
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """Further commands: `iace token`, `mcp`, `qecs` and `simulate`."""
 
-from __future__ import annotations
-
 import argparse
 import json
 import signal

@@ -3,8 +3,6 @@
 What only a fleet, a recording or an option needs is imported where it is used: the start is much of the time for a log.
 """
 
-from __future__ import annotations
-
 import argparse
 import io
 import math

@@ -1,7 +1,5 @@
 """What all commands that talk to a daemon share: the client of its API, and the output of answers and refusals."""
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

@@ -1,7 +1,5 @@
 """`iace config` checks and shows the configuration."""
 
-from __future__ import annotations
-
 import argparse
 import os
 import sys

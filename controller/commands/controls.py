@@ -1,7 +1,5 @@
 """The commands that control a running daemon, such as `iace isolate`, `pause` and `approve`."""
 
-from __future__ import annotations
-
 import argparse
 from collections.abc import Mapping, Sequence
 

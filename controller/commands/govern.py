@@ -1,7 +1,5 @@
 """`iace govern` governs a plant until it is stopped."""
 
-from __future__ import annotations
-
 import argparse
 import sys
 

@@ -1,7 +1,5 @@
 """`iace haproxy` sends a command to HAProxy's `stats socket`."""
 
-from __future__ import annotations
-
 import argparse
 import re
 import sys

@@ -1,7 +1,5 @@
 """`iace proposals` lists, shows, verifies, approves and rejects improvement proposals, and submits values."""
 
-from __future__ import annotations
-
 import argparse
 import math
 import re

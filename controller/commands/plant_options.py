@@ -1,7 +1,5 @@
 """The flags that choose the configuration and the governed system, and the settings that follow from them."""
 
-from __future__ import annotations
-
 import argparse
 import os
 from collections.abc import Mapping, Sequence

@@ -1,7 +1,5 @@
 """The commands that ask a running daemon and change nothing, such as `iace status`, `nodes` and `explain`."""
 
-from __future__ import annotations
-
 import argparse
 import json
 import sys

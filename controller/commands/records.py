@@ -1,7 +1,5 @@
 """The commands that read stored data: `iace history`, `journal` and `influxdb`; and `iace diagram`."""
 
-from __future__ import annotations
-
 import argparse
 import shutil
 import sys

@@ -1,7 +1,5 @@
 """The flags of `iace release`; its work is in `release.py`, which is slow to import."""
 
-from __future__ import annotations
-
 import argparse
 import math
 

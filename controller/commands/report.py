@@ -1,7 +1,5 @@
 """`iace report` shows what a running daemon did, or would have done, in each service; or writes a page of it."""
 
-from __future__ import annotations
-
 import argparse
 
 from controller.commands import parser as cli

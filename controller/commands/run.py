@@ -1,7 +1,5 @@
 """`iace run` governs a plant once, and ends with an exit code."""
 
-from __future__ import annotations
-
 import argparse
 import gc
 import json

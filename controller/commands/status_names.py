@@ -1,7 +1,5 @@
 """The statuses of servers, by their names in the API and in the terminal."""
 
-from __future__ import annotations
-
 OUT_ELSEWHERE = "out, not by us"
 PARTLY_OUT = "only partly out"  # shown in its place while a balancer still uses the server
 # How a fleet's statuses are displayed, where that differs from the API.

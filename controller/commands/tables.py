@@ -4,8 +4,6 @@ Text that came over the network loses its control characters and is never interp
 out.
 """
 
-from __future__ import annotations
-
 import time
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence

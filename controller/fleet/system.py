@@ -9,8 +9,6 @@
 
 # ruff: noqa: PLC0415 - each method imports what it needs, so that a command loads no more
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from controller.loop.system_kind import PlantOptions, SystemKind

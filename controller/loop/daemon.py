@@ -10,8 +10,6 @@ start continues from the journal. The daemon also ends if another controller tak
 the plant at the start, it waits.
 """
 
-from __future__ import annotations
-
 import logging
 import math
 import threading

@@ -7,8 +7,6 @@ InfluxDB has not received stays on disk.
 If several controllers share a journal, the process first waits until it leads, see `standby.py`.
 """
 
-from __future__ import annotations
-
 import time
 import uuid
 from collections.abc import Sequence

@@ -4,8 +4,6 @@ A standby serves `/livez`, `/readyz` and `/metrics` itself. Every other request 
 address in `leader`. The commands of `iace` follow that address, so they work with any controller's API.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack
 from dataclasses import replace

@@ -4,8 +4,6 @@ Each kind has a `system.py` in its folder, and `controller/config/system_kinds.p
 read the declarations too, so their methods import what they need.
 """
 
-from __future__ import annotations
-
 from abc import abstractmethod
 from collections.abc import Callable
 from dataclasses import dataclass

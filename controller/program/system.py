@@ -8,8 +8,6 @@
 
 # ruff: noqa: PLC0415 - each method imports what it needs, so that a command loads no more
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import TYPE_CHECKING
 

@@ -9,8 +9,6 @@ that time. The model's recent error may vanish with the change, persist, or anyt
 the model's error is large, for the same plant back in lock it is small.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import asdict, dataclass, field
 from typing import TYPE_CHECKING, Any, cast

@@ -4,8 +4,6 @@ Each function returns findings, or none. This module covers unreliable sensors a
 guards and parameters are in `repairs.py`.
 """
 
-from __future__ import annotations
-
 import json
 import math
 from collections.abc import Iterator, Mapping, Sequence

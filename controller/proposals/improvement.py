@@ -3,8 +3,6 @@
 Also derives what the present state contributes to the outcome, for the end of a run and for each report of a daemon.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from copy import copy, deepcopy
 from dataclasses import replace

@@ -5,8 +5,6 @@ from the first row on, as a recording gives the phases nothing to check. Without
 field and no sensor cross-check either.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection
 from dataclasses import replace
 from typing import TYPE_CHECKING

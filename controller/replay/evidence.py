@@ -11,8 +11,6 @@ The pass depends on no configuration. It can be interrupted, and continues from 
 Source: docs/logs.md.
 """
 
-from __future__ import annotations
-
 import io
 import json
 import time

@@ -1,7 +1,5 @@
 """Follows the evidence of a past from moment to moment, and keeps its incidents and their suspects."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Container, Sequence
 from typing import NamedTuple

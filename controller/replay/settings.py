@@ -4,8 +4,6 @@ Loading the configuration's models takes a tenth of the time for a large access 
 therefore searched with the defaults of `ServiceLimits`, and a test keeps these equal to the models' defaults.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import TYPE_CHECKING, NamedTuple
 

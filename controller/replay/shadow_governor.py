@@ -1,7 +1,5 @@
 """Runs the governor over a past without acting, and records its decisions and their cost."""
 
-from __future__ import annotations
-
 import math
 import statistics
 from array import array

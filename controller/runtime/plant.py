@@ -6,8 +6,6 @@ checks that need them are skipped with the reason. Every call has a total deadli
 `PlantRefusedError` (the plant answered and refused).
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Collection, Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext

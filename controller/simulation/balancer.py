@@ -5,8 +5,6 @@ operator drained a server, the controller's requests for it are refused, as the 
 them. Operators end every drain of theirs after a while.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Sequence
 
 import numpy as np

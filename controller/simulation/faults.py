@@ -4,8 +4,6 @@ Runs with all kinds of faults explore less than runs with a few frequent kinds, 
 other. Source: Groce et al., "Swarm testing", ISSTA 2012.
 """
 
-from __future__ import annotations
-
 import json
 import math
 from collections import Counter

@@ -1,7 +1,5 @@
 """Defines the messages from the controller to the plant."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from metrics.observation import NodeId

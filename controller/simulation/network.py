@@ -5,8 +5,6 @@ request arrives later, even if its sender has crashed by then. A restart of the 
 all messages in transit.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING, NoReturn

@@ -8,8 +8,6 @@ A server process may belong to several services, and is a node in each of them. 
 of these nodes, and metrics with the name of a node count only for that node.
 """
 
-from __future__ import annotations
-
 import ipaddress
 from collections import Counter, deque
 from collections.abc import Iterable, Mapping, Sequence

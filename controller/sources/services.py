@@ -1,7 +1,5 @@
 """Sorts the nodes of a fleet into services and groups, and has the limits of each service."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from functools import cache

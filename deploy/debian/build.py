@@ -3,8 +3,6 @@
 Debian's Python is too old for IACE, so the package has its own in /opt/iace, which micromamba gets from conda-forge.
 """
 
-from __future__ import annotations
-
 import argparse
 import shutil
 import subprocess

@@ -12,8 +12,6 @@ they are then near a limit or outside it. Bad nodes, suspect sensors and persist
 Left out: the confirmation of bad nodes, which is up to the governor, and the response to anomalies.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field

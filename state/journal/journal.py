@@ -9,8 +9,6 @@ The durability settings differ after power cuts, not kills: with `synchronous=NO
 acknowledged events by a power cut.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import sqlite3

@@ -1,7 +1,5 @@
 """Compares IACE's claims and actions with the clients' records. docs/account.md summarises the checks."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from enum import StrEnum
 from typing import NamedTuple

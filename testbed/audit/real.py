@@ -4,8 +4,6 @@ The situations of a setup are the services of one balancer. A second balancer wi
 same time. People's changes, restarts of IACE and messages are audited only in simulation.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import itertools

@@ -1,7 +1,5 @@
 """Runs the servers and clients of a situation on real sockets, in real time."""
 
-from __future__ import annotations
-
 import asyncio
 import heapq
 import math

@@ -1,7 +1,5 @@
 """Keeps what the clients of a situation got, and what IACE claimed meanwhile."""
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple

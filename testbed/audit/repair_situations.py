@@ -1,7 +1,5 @@
 """Draws situations with repairs: slow starts, shared hosts, and programs that fail, hang or return early."""
 
-from __future__ import annotations
-
 import random
 from dataclasses import dataclass
 from enum import StrEnum

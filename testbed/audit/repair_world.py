@@ -1,7 +1,5 @@
 """Simulates processes that programs stop and start, and notes each program that should not have run."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from state.action import Readiness, RunProgram

@@ -1,7 +1,5 @@
 """Runs situations with repairs through the daemon's loop, and judges IACE by what the simulated processes know."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator, Sequence
 from contextlib import closing

@@ -3,8 +3,6 @@
 Situations with the same setup are the services of one daemon, which costs little more than a daemon for one of them.
 """
 
-from __future__ import annotations
-
 import os
 import statistics
 import tempfile

@@ -1,7 +1,5 @@
 """Draws situations: a balancer with a source of evidence, a service, and what happens to it."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator
 from dataclasses import dataclass

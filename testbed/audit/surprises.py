@@ -1,7 +1,5 @@
 """Draws the scoreboard's situations: those of `situations.py`, with complications that IACE does not expect."""
 
-from __future__ import annotations
-
 import random
 from dataclasses import replace
 

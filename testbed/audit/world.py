@@ -1,7 +1,5 @@
 """Simulates a situation: the servers of `queueing_servers.py`, with sessions, people, and clients who keep records."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter
 from dataclasses import replace

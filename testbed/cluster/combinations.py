@@ -5,8 +5,6 @@ with all nodes in service, and with the usual couplings and I_lim. α follows th
 In both, IACE must not lose more transactions than the same cluster loses without it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import replace
 from typing import NamedTuple

@@ -4,8 +4,6 @@ A `Case` is one cell of the matrix with a seed. The seed draws the cluster, the 
 fault begins, and the nodes that it hits. `runs.py` runs a case, and `verdicts.py` judges it.
 """
 
-from __future__ import annotations
-
 import itertools
 import random
 from collections.abc import Callable, Iterator, Mapping

@@ -1,7 +1,5 @@
 """Governs a server that has only KPIs and parameters with the daemon's controller, in virtual time."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Protocol
 

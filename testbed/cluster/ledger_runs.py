@@ -3,8 +3,6 @@
 The audit reads the ledger through the HTTP adapter, without a socket, and keeps the rhythm of a daemon.
 """
 
-from __future__ import annotations
-
 import json
 from collections import deque
 from typing import Any, NamedTuple

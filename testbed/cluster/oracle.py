@@ -5,8 +5,6 @@ score, which it finds by running copies of the cluster. The *score* is the mean 
 GAS and I_eff in a window after the fault, by the cluster's own figures. IACE and the oracle share no code.
 """
 
-from __future__ import annotations
-
 import copyreg
 import itertools
 import math

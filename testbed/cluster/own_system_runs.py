@@ -1,7 +1,5 @@
 """Runs a system with its own KPIs and parameters alone, with IACE and with an oracle, and judges by its own record."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from functools import partial
 from statistics import fmean

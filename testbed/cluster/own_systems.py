@@ -4,8 +4,6 @@ Each useful parameter has a best position in its range, and worsens a KPI with i
 such positions, or worsens a KPI whatever the parameters are. Useless parameters affect nothing.
 """
 
-from __future__ import annotations
-
 import math
 import random
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """Gives the reference cluster other physics than IACE's model assumes, as a real cluster has."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator
 from contextlib import contextmanager

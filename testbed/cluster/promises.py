@@ -1,7 +1,5 @@
 """Checks the ranges in proposals against the trial after an approval."""
 
-from __future__ import annotations
-
 import io
 import tempfile
 from collections.abc import Mapping

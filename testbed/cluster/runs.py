@@ -5,8 +5,6 @@ real cluster: no probes, no preventive trials, no corrections in phase IV. Fault
 controller does not know of them.
 """
 
-from __future__ import annotations
-
 import io
 import json
 import tempfile

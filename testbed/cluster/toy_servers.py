@@ -4,8 +4,6 @@ Each KPI gets worse with the distance of λ1, λ2 and α from an optimum, which 
 the shape of its valley, the parameters that matter, the published KPIs, and their lag, delay, noise and drift.
 """
 
-from __future__ import annotations
-
 import math
 import random
 from collections import deque

@@ -6,8 +6,6 @@ and how gradually the parameters act, the load, the noise, and the nodes. Nothin
 runs of one seed differ only by what is done to the cluster.
 """
 
-from __future__ import annotations
-
 import math
 import random
 from collections.abc import Mapping

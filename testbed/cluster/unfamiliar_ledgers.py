@@ -4,8 +4,6 @@ A seed draws whether a ledger is a chain or a list, its amounts, how far its nod
 lag, how it prunes, and at most one theft. All times are ticks of one second.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import random

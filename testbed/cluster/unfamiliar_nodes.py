@@ -1,7 +1,5 @@
 """Simulates the nodes of an unfamiliar cluster, which share its demand and live as real ones do."""
 
-from __future__ import annotations
-
 import random
 from collections import Counter, deque
 from dataclasses import dataclass, field

@@ -5,8 +5,6 @@ and sets it ten ticks after it has moved. It must wait for the cluster's delay t
 lasting fault, at once.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import replace
 from functools import partial

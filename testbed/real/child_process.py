@@ -4,8 +4,6 @@ It runs under `timeout` of coreutils, so it ends even if its parent was killed. 
 then stops its programs in order.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import signal

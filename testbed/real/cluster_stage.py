@@ -4,8 +4,6 @@ IACE has exactly the permissions of deploy/kubernetes/role.yaml there. It reache
 impersonates its service account and can drop responses.
 """
 
-from __future__ import annotations
-
 import http.server
 import itertools
 import json

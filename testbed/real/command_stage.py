@@ -4,8 +4,6 @@ nginx and Consul are real. keepalived needs the kernel's IPVS, so the stage impl
 watches. The `aws` command needs an account: a small one answers as its manual says.
 """
 
-from __future__ import annotations
-
 import itertools
 import json
 import os

@@ -9,8 +9,6 @@ the annotation `requests: "N"` gets N a second, spread over its ready endpoints.
 `ControlPlane.stalled`, new pods do not start.
 """
 
-from __future__ import annotations
-
 import http.server
 import itertools
 import json

@@ -1,7 +1,5 @@
 """Governs a fleet with IACE as an operator would, with a configuration file: continuously or in a single run."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

@@ -7,8 +7,6 @@ fleet, time of day, latency in seconds, status, and the server that answered, or
 times out after `PATIENCE_S`, so no more than about rate · `PATIENCE_S` of them are open.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import random

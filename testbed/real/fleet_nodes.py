@@ -6,8 +6,6 @@
 A node's counters grow by fixed amounts with each scrape, so shares of requests are exact.
 """
 
-from __future__ import annotations
-
 import contextlib
 import http.server
 import json

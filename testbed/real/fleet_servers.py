@@ -9,8 +9,6 @@ makes it a grey failure. `--port` accepts one JSON object per line, {"fleet": "s
 and without a fault nothing changes.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import contextlib

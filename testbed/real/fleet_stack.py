@@ -8,8 +8,6 @@ Everything listens on free loopback ports and has a time limit. Processes are st
 exception and after Ctrl-C.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import socket

@@ -6,8 +6,6 @@
 Everything listens on free loopback ports, keeps its files in the given directory, and is stopped by its process id.
 """
 
-from __future__ import annotations
-
 import http.server
 import re
 import signal

@@ -1,7 +1,5 @@
 """One or several real HAProxies before the same three web servers, as a stage of `test_balancer_contract.py`."""
 
-from __future__ import annotations
-
 import itertools
 import socket
 import socketserver

@@ -4,8 +4,6 @@ EndpointSlices follow the rules of the endpoints controller, and access rights t
 contract send the same requests to a real API server.
 """
 
-from __future__ import annotations
-
 import copy
 import http.server
 import json

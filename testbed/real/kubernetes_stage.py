@@ -3,8 +3,6 @@
 `STAGES` has those of `test_balancer_contract.py`: the fake server and a real control plane.
 """
 
-from __future__ import annotations
-
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Self

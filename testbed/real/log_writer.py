@@ -4,8 +4,6 @@ with LogWriter(tmp_path, rate=60) as writer:
 iace = iace_govern(writer.config, 100)
 """
 
-from __future__ import annotations
-
 import json
 import random
 import socket

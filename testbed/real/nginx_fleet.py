@@ -1,7 +1,5 @@
 """Web servers with faults behind a real nginx, with clients and `iace govern --nginx`."""
 
-from __future__ import annotations
-
 import dataclasses
 import json
 import socket

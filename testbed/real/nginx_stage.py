@@ -1,7 +1,5 @@
 """Three web servers behind a real nginx, Debian's or conda-forge's, as a stage of `test_balancer_contract.py`."""
 
-from __future__ import annotations
-
 import itertools
 import os
 import re

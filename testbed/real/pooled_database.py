@@ -4,8 +4,6 @@ Each transaction locks four rows, and works after each lock. Its work is a sleep
 pool makes clients wait for a connection. In a large one, transactions wait for each other's locks, and deadlock.
 """
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import time

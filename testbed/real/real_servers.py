@@ -4,8 +4,6 @@ Each listens on a free loopback port, keeps its files in the given directory, an
 `stop` and `start` simulate an outage: the port and the data stay.
 """
 
-from __future__ import annotations
-
 import atexit
 import http.server
 import json

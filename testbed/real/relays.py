@@ -7,8 +7,6 @@ The relay listens at the first path. A planned call is made once, at the next co
 `before` HAProxy gets the command, which is then lost, or `after` HAProxy has carried it out, whose answer is then lost.
 """
 
-from __future__ import annotations
-
 import http.client
 import json as jsonlib
 import socket

@@ -1,7 +1,5 @@
 """Turns the requests and journals of `bench_rivals.py` into results, and these into tables and missed goals."""
 
-from __future__ import annotations
-
 import json
 import math
 import re

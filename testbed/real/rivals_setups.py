@@ -4,8 +4,6 @@ A tuned balancer prefers servers that answer soon, tries a failed GET up to thre
 fail. None repeats a POST. It has the same settings with IACE and without it.
 """
 
-from __future__ import annotations
-
 import json
 import sys
 from collections.abc import Callable, Sequence

@@ -5,8 +5,6 @@ requests, and differ only in the server that they choose. The loop uses epoll di
 processors to the balancers.
 """
 
-from __future__ import annotations
-
 import heapq
 import itertools
 import math

@@ -1,7 +1,5 @@
 """Base class of the tests' small servers: serves in a separate thread until the end of `with`."""
 
-from __future__ import annotations
-
 import http.server
 import json
 import selectors

@@ -1,7 +1,5 @@
 """Notes when the servers of a `FleetStack` leave service and return."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterable
 from dataclasses import dataclass

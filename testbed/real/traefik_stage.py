@@ -1,7 +1,5 @@
 """Three web servers behind a real Traefik, as a stage of `test_balancer_contract.py`."""
 
-from __future__ import annotations
-
 import http.server
 import json
 import re

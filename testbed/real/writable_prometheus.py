@@ -1,7 +1,5 @@
 """A real Prometheus that takes the samples of a simulation, whatever their times are."""
 
-from __future__ import annotations
-
 import http.client
 import struct
 from collections.abc import Iterable, Mapping

@@ -15,8 +15,6 @@ Sources: N. Hayashibara, X. Défago, R. Yared, T. Katayama, "The φ accrual fail
 documentation of `PhiAccrualFailureDetector` and `akka.cluster.failure-detector`.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace

@@ -1,7 +1,5 @@
 """Yields the balancer's counters of an idle service of `queueing_servers.py`, for tests of single parts."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 
 from metrics.observation import Activity

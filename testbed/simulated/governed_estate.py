@@ -1,7 +1,5 @@
 """Governs the services of an `Estate` with one daemon, in virtual time."""
 
-from __future__ import annotations
-
 import tempfile
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager

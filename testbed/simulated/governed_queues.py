@@ -1,7 +1,5 @@
 """Governs simulated servers with queues in virtual time, with the default settings and the daemon's loop."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 
 from controller.config import loader

@@ -5,8 +5,6 @@ governed.servers.status = lambda server, client: ...
 governed.run()
 """
 
-from __future__ import annotations
-
 import math
 import random
 from collections import deque

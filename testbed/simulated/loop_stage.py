@@ -1,7 +1,5 @@
 """Runs the daemon's controller in virtual time, with lists in place of its journal and its outputs."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Sequence
 

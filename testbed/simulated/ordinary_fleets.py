@@ -11,8 +11,6 @@ at Scale: Evidence of Hardware Performance Faults in Large Production Systems", 
 `count` counts the requests of a fleet like common client libraries.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass

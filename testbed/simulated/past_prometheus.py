@@ -9,8 +9,6 @@ route, and `process_start_time_seconds`. A series begins with its first request,
 a new process.
 """
 
-from __future__ import annotations
-
 import ast
 import re
 import tempfile

@@ -3,8 +3,6 @@
 A tick of IACE costs little more for thirty services than for one, so tests that govern many together are quick.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace

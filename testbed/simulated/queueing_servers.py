@@ -4,8 +4,6 @@ A server works on a request even if its user has left, as a gunicorn worker does
 and a drain has a price. The requests follow from the seed alone: every run of a `Service` gets the same ones.
 """
 
-from __future__ import annotations
-
 import heapq
 import math
 import random

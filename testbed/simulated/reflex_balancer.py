@@ -3,8 +3,6 @@
 With `balance="tuned"` it has `leastconn`, and repeats a failed request at another server unless that is a POST.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Mapping
 from functools import partial

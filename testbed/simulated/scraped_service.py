@@ -1,7 +1,5 @@
 """Lets a real Prometheus scrape one simulated service."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import numpy as np

@@ -1,7 +1,5 @@
 """Defines a row of the table in tests/situations/table.py: servers, what happens to them, and what users must get."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field

@@ -4,8 +4,6 @@ This is the only place where the table of situations meets IACE's code. Live sou
 tables through `iace backtest`. Several situations run as the services of one daemon, which judges each by itself.
 """
 
-from __future__ import annotations
-
 import io
 import json
 import math

@@ -1,7 +1,5 @@
 """The assessment of a tick: verdicts, computed KPIs, sensor checks and anomalies."""
 
-from __future__ import annotations
-
 import math
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """The KPI catalogue: names, limits and what a value means."""
 
-from __future__ import annotations
-
 import math
 import shutil
 from contextlib import closing

@@ -7,8 +7,6 @@ A row says nothing of how IACE gets there; `situation.Situation` describes its f
 `known_limits` returns what IACE misses today. Once it meets such a row, delete the row's `limit`.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Five real balancers, each configured for the site of `audited_site.py` with the features that its package has."""
 
-from __future__ import annotations
-
 import json
 import os
 

@@ -5,8 +5,6 @@ the records do not depend on the server that a balancer chooses. The few frames 
 here, and a call says in its message what it is, so no header has to be decoded.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from contextlib import asynccontextmanager, suppress

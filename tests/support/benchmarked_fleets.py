@@ -1,7 +1,5 @@
 """Runs a single fleet of `random_fleets.py` with a daemon of its own, and without IACE."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from functools import partial
 from typing import NamedTuple

@@ -4,8 +4,6 @@ Servers that wait for a processor are slow, and IACE is right to say so. The sec
 the summary shows the first failure.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -4,8 +4,6 @@ Its time advances by `tick_s` with every request for the field, so tests need no
 `OPENING_BALANCE` tokens, because v1.5 has no route to fund one.
 """
 
-from __future__ import annotations
-
 import json
 import math
 import threading

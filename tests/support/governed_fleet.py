@@ -3,8 +3,6 @@
 HAProxy shows which servers are out of service, and IACE's journal which ones were ever isolated, and why.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import time

@@ -6,8 +6,6 @@ def test_a_hang(governed): ...
 A module imports both fixtures for that. The daemon judges each service by itself.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import NamedTuple
 

@@ -4,8 +4,6 @@ Importing its code takes longer than most commands. So a process is forked from 
 the test is about the start: it asks for a new interpreter, or sets what Python reads when it starts.
 """
 
-from __future__ import annotations
-
 import atexit
 import gc
 import json

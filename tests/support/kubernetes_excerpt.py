@@ -3,8 +3,6 @@
 python tests/support/kubernetes_excerpt.py swagger.json v1.34.4 >tests/data/kubernetes-api.json
 """
 
-from __future__ import annotations
-
 import json
 import sys
 from collections.abc import Iterator

@@ -4,8 +4,6 @@ Each server exports a counter by code and a histogram. Of its requests 0.05 % fa
 every twentieth server fails or is slow for 5 to 40 minutes.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator, Mapping
 

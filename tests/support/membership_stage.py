@@ -1,7 +1,5 @@
 """A reference cluster with changing members, governed in virtual time by the real assessment and policy."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 

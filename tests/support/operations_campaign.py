@@ -7,8 +7,6 @@ each event a node fails and must be isolated within `PROTECTED_S`. At the end ev
 journal must contain every event that it had acknowledged.
 """
 
-from __future__ import annotations
-
 import argparse
 import shutil
 import sys

@@ -4,8 +4,6 @@ A test is slow if it needs real servers, is in one of `SLOW_FOLDERS`, has the ma
 tests/data/slow-tests.txt. The only test of a guard, or of a rule that protects against a crash, must be a quick one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

@@ -1,7 +1,5 @@
 """Writes the past of some servers' metrics into a real Prometheus, and runs `iace init` and backtests on it."""
 
-from __future__ import annotations
-
 import json
 import math
 import time

@@ -4,8 +4,6 @@ Each replaces one part of the controller, or of the plant, by a faulty one; the 
 The simulation must find each of them within a simulated day.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from dataclasses import replace
 from functools import partial

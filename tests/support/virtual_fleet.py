@@ -3,8 +3,6 @@
 Each server in service gets ten requests a second. All faults are defined in advance.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Turns what was kept of a log into the JSON document of a backtest; `LogFields` describes its field `log`."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator, Mapping, Sequence
 

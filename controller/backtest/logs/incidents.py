@@ -3,8 +3,6 @@
 Only the sequential model convicts a server. This answers the rest of the question: a route, a client, or everything?
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator
 from dataclasses import dataclass, replace

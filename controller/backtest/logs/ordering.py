@@ -1,7 +1,5 @@
 """Puts the requests of a log into the order of time, in batches, with a bounded number of them in memory."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass

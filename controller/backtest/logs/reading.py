@@ -1,7 +1,5 @@
 """Passes over a log once, and keeps the faults that the model proves, the sums for the report, and lines as proof."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable, Sequence
 from dataclasses import replace

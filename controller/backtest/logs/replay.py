@@ -4,8 +4,6 @@ So the decisions in one service do not depend on what else the log holds. A log 
 does not load its modules.
 """
 
-from __future__ import annotations
-
 import math
 from collections import defaultdict
 from collections.abc import Container, Iterator, Mapping, Sequence

@@ -1,7 +1,5 @@
 """Keeps what a report needs of all requests of a log: sums by server, route and client, and a few lines as proof."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from enum import IntEnum

@@ -1,7 +1,5 @@
 """Formats the backtest of a log as text: first the answer, then the servers, then the proof."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator, Sequence
 from itertools import pairwise

@@ -1,7 +1,5 @@
 """Drains servers by editing the endpoint files that Envoy watches, and reads counters from its admin interface."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import closing

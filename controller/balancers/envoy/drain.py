@@ -8,8 +8,6 @@ down. So IACE refuses an isolation that would cause it, and ends its isolations 
 avoids it.
 """
 
-from __future__ import annotations
-
 import copy
 import ipaddress
 import json

@@ -1,7 +1,5 @@
 """Parses HAProxy's configuration, and compares it with what a running HAProxy shows."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from fnmatch import fnmatchcase

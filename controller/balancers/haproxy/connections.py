@@ -16,8 +16,6 @@ HAProxy counts the bytes of a connection when it ends. So the open ones are list
 its answer.
 """
 
-from __future__ import annotations
-
 import time
 from collections import Counter, defaultdict
 from collections.abc import Collection, Mapping, Sequence

@@ -5,8 +5,6 @@ second. The list stops HAProxy's other threads for a moment, so it is read rarel
 WebSockets, streams and downloads need none of this, since their answer begins at once.
 """
 
-from __future__ import annotations
-
 import math
 from collections import defaultdict
 from collections.abc import Mapping, Sequence

@@ -1,7 +1,5 @@
 """Lists HAProxy's open connections and requests, and finds those in which the server has sent nothing yet."""
 
-from __future__ import annotations
-
 import re
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Mapping

@@ -1,7 +1,5 @@
 """Kubernetes: replaces pods, or takes them out of their Service by a label."""
 
-from __future__ import annotations
-
 import logging
 import re
 import time

@@ -7,8 +7,6 @@ The address and the credentials come from a kubeconfig, or from the pod that thi
 tokens and certificates are renewed on disk, so a token is read for each request and a certificate for each connection.
 """
 
-from __future__ import annotations
-
 import copy
 import json
 import logging

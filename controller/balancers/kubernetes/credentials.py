@@ -1,7 +1,5 @@
 """Reads the credentials for a Kubernetes API server, from a kubeconfig or a service account."""
 
-from __future__ import annotations
-
 import base64
 import binascii
 import json

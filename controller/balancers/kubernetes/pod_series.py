@@ -7,8 +7,6 @@ different clusters whose metrics one Thanos has. Without these labels the addres
 does for other nodes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence, Set as AbstractSet
 from dataclasses import replace
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """Drains a server by marking it `down` in nginx's configuration and reloading nginx. Also finds the access logs."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from pathlib import Path

@@ -10,8 +10,6 @@ check, until the next check (https://github.com/traefik/traefik/pull/13223). So 
 of the list, and IACE returns them when they pass the same check.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import time

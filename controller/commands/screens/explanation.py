@@ -1,7 +1,5 @@
 """Formats `iace explain`, whatever its subject is."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator, Mapping
 from typing import TYPE_CHECKING

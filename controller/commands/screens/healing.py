@@ -1,7 +1,5 @@
 """Formats trials and parameters, for `iace report` and `iace explain`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING
 

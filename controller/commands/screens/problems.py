@@ -1,7 +1,5 @@
 """Formats problems, alerts and KPIs, each with its advice."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING
 

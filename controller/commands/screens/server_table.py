@@ -1,7 +1,5 @@
 """Formats the servers behind a balancer with their figures, for `iace nodes` and `iace watch`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING
 

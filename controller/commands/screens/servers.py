@@ -1,7 +1,5 @@
 """Formats single servers: as a few lines in the status, and in full for `iace explain`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING
 

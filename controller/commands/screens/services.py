@@ -1,7 +1,5 @@
 """Formats services and groups: one in full, or a line for each."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING
 

@@ -3,8 +3,6 @@
 It fits one screen, whatever the number of services and servers.
 """
 
-from __future__ import annotations
-
 import sys
 import textwrap
 import time

@@ -4,8 +4,6 @@ If the daemon goes away, because it restarts or the network fails, this says so,
 tick. A daemon that has never answered is an error, since its address may be wrong.
 """
 
-from __future__ import annotations
-
 import json
 import math
 import sys

@@ -1,7 +1,5 @@
 """Copies the daemon's journal between its file and the database of `journal.url`, while no controller governs."""
 
-from __future__ import annotations
-
 import time
 from contextlib import ExitStack, closing
 from pathlib import Path

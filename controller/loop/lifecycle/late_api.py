@@ -3,8 +3,6 @@
 A former process may still have the port, and a virtual address may still be on another machine.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from pathlib import Path

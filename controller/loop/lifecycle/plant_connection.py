@@ -4,8 +4,6 @@
 runs. All that depends on the kind of system comes from its `SystemKind`.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field, replace

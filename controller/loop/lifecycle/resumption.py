@@ -1,7 +1,5 @@
 """Finds where a daemon continues after a restart: its recent events, its wall clock and the governor's time."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from contextlib import suppress
 

@@ -7,8 +7,6 @@ Tokens may be created and revoked at any controller, and all others know after t
 If the journal's database does not answer, the result of the last append is unknown; `settle` finds it out.
 """
 
-from __future__ import annotations
-
 import json
 import time
 from collections.abc import Callable

@@ -4,8 +4,6 @@ A proposal is tested by a replay, which runs a controller itself. So these parts
 `controller/common_parts.py`, and plug in as the systems do.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from pathlib import Path
 from pkgutil import resolve_name

@@ -1,8 +1,7 @@
 """Wraps a plant to time its calls, to bound them, or to block all changes in a dry run."""
 
-from __future__ import annotations
-
 import threading
+from annotationlib import Format
 from collections.abc import Callable, Mapping
 from contextlib import AbstractContextManager
 from functools import partial
@@ -116,7 +115,7 @@ class WrappedPlant(Plant):
 
 def _forwarding_method(name: str) -> Callable[..., object]:
     """Create a method that forwards the call `name` to the wrapped plant, through `_call` and with its deadline."""
-    _, *parameters = signature(getattr(Plant, name)).parameters
+    _, *parameters = signature(getattr(Plant, name), annotation_format=Format.STRING).parameters
     position = parameters.index("deadline_s") if "deadline_s" in parameters else len(parameters)
 
     def call(wrapped: WrappedPlant, *args: Any, **kwargs: Any) -> object:  # noqa: ANN401 - those of any method

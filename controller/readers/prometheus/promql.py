@@ -4,8 +4,6 @@ The user gives selectors; `increase`, windows, sums and buckets are added here. 
 each node has one series in the answer. Nothing here sends a query.
 """
 
-from __future__ import annotations
-
 import math
 import re
 from collections.abc import Iterable, Mapping, Sequence

@@ -4,8 +4,6 @@ Each signal has a fixed order of queries to Prometheus; the answers come back as
 a kind, add it to `SignalKind` in `signal_settings.py`, and a subclass of `Signal` here.
 """
 
-from __future__ import annotations
-
 import logging
 import math
 from abc import ABC, abstractmethod

@@ -6,8 +6,6 @@ raises the row's epoch, and each write to the journal checks the epoch in the sa
 suspended can write nothing. Two controllers may briefly believe that they lead; only one of them can act.
 """
 
-from __future__ import annotations
-
 import os
 import socket
 import stat

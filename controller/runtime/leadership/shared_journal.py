@@ -5,8 +5,6 @@ and locks the epoch of the lease in the same statement. So a write either commit
 leader reads it, or it changes nothing.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Collection, Sequence
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Declares the balancer's own counters as a source; the balancer's module reads them."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from controller.sources.kinds.kind import SourceKind

@@ -3,8 +3,6 @@
 Problems of the configuration are collected and reported together, each with its remedy.
 """
 
-from __future__ import annotations
-
 import math
 import re
 from collections import Counter

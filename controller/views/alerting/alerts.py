@@ -4,8 +4,6 @@ CONTRIBUTING.md says how to add one. A problem, a server, a group and a proposal
 `does`, `does_not` and `to_do`.
 """
 
-from __future__ import annotations
-
 import tomllib
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace

@@ -7,8 +7,6 @@ what the servers answer, by wrapping the HTTP and SMTP clients that Apprise uses
 It reads a `Request` from the environment, and prints an `Outcome`; both are JSON.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import logging

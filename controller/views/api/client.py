@@ -7,8 +7,6 @@ Without a token, a request to this machine is repeated with the token of the dat
 or its answer is incomplete.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator, Mapping
 from contextlib import closing

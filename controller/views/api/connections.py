@@ -1,7 +1,5 @@
 """Accepts the API's connections, with or without TLS, and shares a few threads among their requests."""
 
-from __future__ import annotations
-
 import errno
 import socket
 import ssl

@@ -1,7 +1,5 @@
 """Defines what the API needs of a running daemon, and how a request to it can fail."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Protocol

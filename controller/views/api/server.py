@@ -8,8 +8,6 @@ routes are added, so that the API answers like that plant's server; `/livez` is 
 `stop` ends open streams first, then everything else, without waiting for clients.
 """
 
-from __future__ import annotations
-
 import errno
 import gzip
 import json

@@ -1,7 +1,5 @@
 """Sends each tick to the subscribers of the event stream, and waits for none of them."""
 
-from __future__ import annotations
-
 import math
 import queue
 import threading

@@ -4,8 +4,6 @@ Names that differ between those dashboards and IACE are translated here only. Un
 number. Times are ISO 8601 in UTC.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import closing

@@ -5,8 +5,6 @@ Below is one row for each KPI over plant time, with its limits and the area outs
 each changed parameter. The controller's states are a ribbon and shaded bands, and events are vertical lines.
 """
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence

@@ -4,8 +4,6 @@ The journal stores the events permanently; this record adds further evidence (KP
 loop fills it, and the end of the run reads it. Memory grows with the ticks of a run; a daemon trims it.
 """
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from collections.abc import Iterable, Mapping

@@ -4,8 +4,6 @@ Counters start at zero with the process, as Prometheus expects, and every known 
 that a rate includes the first increase. Used by the loop's thread; costs microseconds a tick.
 """
 
-from __future__ import annotations
-
 import math
 from bisect import bisect_left
 from collections.abc import Callable, Iterable, Iterator, Mapping

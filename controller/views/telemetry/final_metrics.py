@@ -4,8 +4,6 @@ A destination that cannot work is refused before the run. If it fails only at th
 exit code.
 """
 
-from __future__ import annotations
-
 import errno
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager

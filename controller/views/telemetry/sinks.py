@@ -6,8 +6,6 @@ KPI, parameter and node; its store spools, sends and retries in its own threads,
 delays a tick nor fails a run. Its client is imported only if InfluxDB is in use, because that takes a while.
 """
 
-from __future__ import annotations
-
 import logging
 import time
 from collections.abc import Callable, Iterator, Mapping

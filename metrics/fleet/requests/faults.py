@@ -1,7 +1,5 @@
 """Describes a proven fault of a server by its requests."""
 
-from __future__ import annotations
-
 import math
 from dataclasses import dataclass
 from enum import StrEnum

@@ -1,7 +1,5 @@
 """Defines single requests by time, server, route, status and duration."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 from enum import IntEnum
 from typing import Any, NamedTuple, Self

@@ -14,8 +14,6 @@ or while the phases of most nodes slip.
 Source: docs/reference/model.md sections 3 and 5.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import numpy as np

@@ -1,7 +1,5 @@
 """Starts the cluster in new network and process namespaces, so that nothing reaches this machine or is left behind."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -1,7 +1,5 @@
 """Stands in for the kubelets of all nodes: runs each scheduled pod by the name of its image, and serves its log."""
 
-from __future__ import annotations
-
 import asyncio
 import http.server
 import itertools

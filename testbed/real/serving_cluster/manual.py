@@ -3,8 +3,6 @@
 The cluster has no containers. So the image is not built, and `kubectl exec` starts its command beside IACE's process.
 """
 
-from __future__ import annotations
-
 import shlex
 from collections import Counter
 

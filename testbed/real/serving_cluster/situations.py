@@ -3,8 +3,6 @@
 Each application has a twin that IACE does not govern. It has nodes of its own, the same requests and the same fault.
 """
 
-from __future__ import annotations
-
 import math
 import random
 import time

@@ -1,7 +1,5 @@
 """The HTTP servers in the pods, and users who keep their own records. All run in one event loop."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import time

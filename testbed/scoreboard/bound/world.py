@@ -1,7 +1,5 @@
 """Simulates a service in which a server answers only what it holds, and a balancer that may then ask the next one."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from http import HTTPStatus
 

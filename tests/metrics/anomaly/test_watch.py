@@ -1,7 +1,5 @@
 """An event is reported once, with the KPI or node that matters most, and again only if it gets worse."""
 
-from __future__ import annotations
-
 import math
 from types import SimpleNamespace
 

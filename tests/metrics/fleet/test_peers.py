@@ -1,7 +1,5 @@
 """The comparison of a fleet's nodes with their peers: which nodes are bad, which are not, and the reasons."""
 
-from __future__ import annotations
-
 import math
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """The gravity field: its equations, its robustness against bad signals, and what it finds in a real cluster."""
 
-from __future__ import annotations
-
 import math
 
 import numpy as np

@@ -1,7 +1,5 @@
 """The gray-box model: its predictions, the identified environment, and the rating of a setting."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import numpy as np

@@ -1,7 +1,5 @@
 """HARU's forecasts: what they learn and ignore, and their intervals."""
 
-from __future__ import annotations
-
 import numpy as np
 import pytest
 

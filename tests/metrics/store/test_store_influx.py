@@ -1,7 +1,5 @@
 """The InfluxDB store: the common contract on a real server, outages, refusals, accounts, and deadlines."""
 
-from __future__ import annotations
-
 import gzip
 import json
 import math

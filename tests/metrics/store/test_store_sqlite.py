@@ -1,7 +1,5 @@
 """The SQLite store: the common contract, upgrades, damage, roll-ups, and retention."""
 
-from __future__ import annotations
-
 import itertools
 import math
 import random

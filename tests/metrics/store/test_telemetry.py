@@ -1,7 +1,5 @@
 """The writer of telemetry: every point is counted; on a disk that fills up it leaves a reserve for the journal."""
 
-from __future__ import annotations
-
 import math
 import threading
 from pathlib import Path

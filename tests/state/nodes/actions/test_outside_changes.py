@@ -1,7 +1,5 @@
 """Changes that IACE does not make: nodes join, leave and move, and operators drain and restore them."""
 
-from __future__ import annotations
-
 import math
 from dataclasses import replace
 from types import SimpleNamespace
