@@ -9,8 +9,6 @@ A tick that was assessed before is no new evidence: its assessment is returned a
 trusted. An earlier tick means that the plant was restarted, and all learned state is reset.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
@@ -34,7 +32,7 @@ if TYPE_CHECKING:  # fleets do not load the forecasts
 
 __all__ = ["Anomaly", "Assessment", "KpiVerdict", "PlantAssessor"]
 
-PERSISTENCE_TICKS = 30
+
 UNKNOWN: Mapping[str, Any] = MappingProxyType({})  # in place of KPIs that have not been assessed yet
 
 

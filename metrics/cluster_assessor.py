@@ -15,21 +15,22 @@ import numpy as np
 
 from metrics.anomaly.detector import Detector, DetectorScores
 from metrics.anomaly.watch import Anomaly, AnomalyWatch, IncidentDetector, Recomputation
-from metrics.assessment import PERSISTENCE_TICKS, UNKNOWN, Assessment, Life, PlantAssessor
+from metrics.assessment import UNKNOWN, Assessment, Life, PlantAssessor
 from metrics.averages import gap_weight
 from metrics.cluster_work import SERVICE_KPIS, WorkHistory
 from metrics.gravity import node_comparison as gravity
 from metrics.gravity.bad_sensors import BadSensors
 from metrics.gravity.common_drift import CommonDrift
 from metrics.gravity.corrected_kpis import CorrectedKpis
+from metrics.gravity.defaults import EVIDENCE_TICKS, GRAVITY_CRITICAL, GRAVITY_UNIT, WARM_UP_S
 from metrics.gravity.node_comparison import FieldReading
 from metrics.gravity.reported_gravity import GravityBursts, with_reported_gravity, without_accused
 from metrics.gravity.reported_signals import ReportedSignals
 from metrics.gravity.sensor_check import SensorCrossCheck
-from metrics.gravity.warm_ups import WARM_UP_S, NodeWarmUps
+from metrics.gravity.warm_ups import NodeWarmUps
 from metrics.haru.autoregression import KpiAhead
 from metrics.haru.environment import EnvironmentIdentifier
-from metrics.kpi import CATALOGUE, Kpi, KpiStatus, KpiVerdict, Persistence, settling_kpis
+from metrics.kpi import CATALOGUE, PERSISTENCE_TICKS, Kpi, KpiStatus, KpiVerdict, Persistence, settling_kpis
 from metrics.limit_forecast import LimitForecaster
 from metrics.observation import ClusterId, Floats, NodeSignals, Observation, in_both
 from metrics.sensor_limits import DISAGREEMENT_MAX
@@ -58,9 +59,9 @@ class Assessor(PlantAssessor):
         self,
         catalogue: Mapping[str, Kpi] = CATALOGUE,
         *,
-        gravity_critical: float = gravity.GRAVITY_CRITICAL,
-        g0: float = gravity.GRAVITY_UNIT,
-        evidence_ticks: int = gravity.EVIDENCE_TICKS,
+        gravity_critical: float = GRAVITY_CRITICAL,
+        g0: float = GRAVITY_UNIT,
+        evidence_ticks: int = EVIDENCE_TICKS,
         warm_up_s: float = WARM_UP_S,
         persistence_ticks: int = PERSISTENCE_TICKS,
         detector: Callable[[int], Detector] = IncidentDetector,

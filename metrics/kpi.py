@@ -5,13 +5,13 @@ a *healthy* limit (outside it the KPI is unhealthy), and some also a *critical* 
 single ticks at N = 5 (docs/reference/model.md section 4), so verdicts require persistence: see `Persistence`.
 """
 
-from __future__ import annotations
-
 import math
 from collections import deque
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from enum import StrEnum
+
+PERSISTENCE_TICKS = 30  # the latest ticks by which `Persistence` judges a KPI, by default
 
 
 class Side(StrEnum):

@@ -1,7 +1,5 @@
 """Defines the estimate of the requests that IACE spares users, which a kind of system may supply."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, NamedTuple, Self
 
@@ -13,8 +11,6 @@ SPARED_NOTE = "spared_requests"
 PREFIX = "node."
 # Of the series, by the fields of `RequestTotals`.
 ENDS = (".avoided_failed", ".avoided_slow", ".failed", ".slow", ".least_failed", ".least_slow")
-# The sum of the first two. Reports do not read it, because earlier releases also wrote it for drains that did not help.
-AVOIDED_END = ".avoided"
 
 
 class RequestTotals(NamedTuple):
@@ -45,8 +41,7 @@ class RequestTotals(NamedTuple):
 
     def points(self, server: str) -> dict[str, float]:
         """The totals of one tick by series, without those that are 0."""
-        values = zip((*ENDS, AVOIDED_END), (*self, self.spared), strict=True)
-        return {f"{PREFIX}{server}{end}": value for end, value in values if value}
+        return {f"{PREFIX}{server}{end}": value for end, value in zip(ENDS, self, strict=True) if value}
 
 
 class IsolationOutcome(NamedTuple):

@@ -5,8 +5,6 @@
 One server is isolated, because IACE then reads more at each tick. Needs `haproxy` on the path.
 """
 
-from __future__ import annotations
-
 import argparse
 import statistics
 import tempfile
@@ -44,7 +42,7 @@ def main() -> None:
 
 
 def _measure(balancer: HAProxyServer, repeat: int) -> None:
-    actuator = HAProxy([balancer.socket], EVERY_BACKEND, 0.1)
+    actuator = HAProxy([balancer.socket], EVERY_BACKEND)
     keeper = HAProxyLeaseKeeper([balancer.socket], EVERY_BACKEND)
     claim, isolated = Claim("bench", "bench", 1, 60.0), frozenset({"service-0/web0"})
     keeper.hold(claim, DEADLINE_S)

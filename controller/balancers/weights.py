@@ -31,7 +31,7 @@ from controller.balancers.plan import (
     shares_in,
 )
 from metrics.errors import PlantError, PlantRefusedError
-from metrics.fleet.service_totals import DEVIATIONS
+from metrics.fleet.service_totals import CONFIDENCE_DEVIATIONS
 from metrics.number_text import percent
 from metrics.observation import BalancerNote, RequestCounts, Topology
 
@@ -128,7 +128,7 @@ class Reductions:
             requests = {name: float(counts.of[counts.middle, topology.index[name]]) for name in weights}
             total = sum(requests.values())
             part = weights[node] / sum(weights.values())
-            if requests[node] > EXCESS * part * total + DEVIATIONS * math.sqrt(part * total + 1.0):
+            if requests[node] > EXCESS * part * total + CONFIDENCE_DEVIATIONS * math.sqrt(part * total + 1.0):
                 text = f"it still gets {percent(requests[node] / total)} of all requests, instead of {percent(part)}"
                 notes[node] = BalancerNote(text, _NOT_FOLLOWED)
         return notes

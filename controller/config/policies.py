@@ -134,8 +134,6 @@ def _cluster_policy(config: Config) -> ClusterPolicy:
     limited = {name: kpi.limit for name, kpi in config.catalogue().items() if kpi.limit is not None}
     bounds = {name: limit.healthy for name, limit in limited.items() if name in ClusterLimits().judged}
     settings = healing.model_dump(exclude={"auto_apply", "preventive", "alpha_step", "alpha_every_s", "search_alpha"})
-    if "alpha_every_s" in healing.model_fields_set:
-        settings["urgent_alpha_every_s"] = healing.alpha_every_s
     settings |= _program_settings(config)
     defaults = {parameter.name: parameter for parameter in QECS_PARAMETERS}
     names = defaults if defaults.keys() >= config.parameters.keys() else config.parameters

@@ -6,6 +6,9 @@ from pydantic import Field, Strict
 
 from controller.runtime.settings_section import Section, number
 from metrics.probe_hint import HOST_PATTERN
+from state.defaults import RepairDefaults
+
+_REPAIR = RepairDefaults()
 
 Program = Annotated[tuple[str, ...], Strict(strict=False), Field(min_length=1)]
 
@@ -24,17 +27,17 @@ class RepairSettings(Section):
     pass_variables: tuple[str, ...] = Field(default=(), strict=False)
     """Environment variables with [IACE's own secrets](repair.md#the-program) that the programs get nevertheless, such
     as `["IACE_TOKEN"]`."""
-    restart_stopped: bool = False
+    restart_stopped: bool = _REPAIR.restart_stopped
     """Whether IACE also repairs a server that has stopped, once `start_timeout_s` has passed. It cannot tell a crash
     from a stop on purpose."""
-    mode: Literal["observe", "approve", "act"] = "act"
+    mode: Literal["observe", "approve", "act"] = _REPAIR.mode
     """`observe` only reports a repair that is due, and `approve` waits for `iace approve`. The mode of the service
     applies if it is more cautious."""
-    timeout_s: float = number(120.0, "s", gt=0, le=86_400)
+    timeout_s: float = number(_REPAIR.timeout_s, "s", gt=0, le=86_400)
     """Time limit of each program, after which it is killed."""
-    requests_timeout_s: float = number(15.0, "s", ge=0, le=86_400)
+    requests_timeout_s: float = number(_REPAIR.requests_timeout_s, "s", ge=0, le=86_400)
     """Longest wait for open requests after the drain. The repair then ends those that remain, such as WebSockets."""
-    start_timeout_s: float = number(300.0, "s", gt=0, le=86_400)
+    start_timeout_s: float = number(_REPAIR.start_timeout_s, "s", gt=0, le=86_400)
     """How long a server may take to [start](repair.md#starting-is-not-failing), whoever has started it. IACE also waits
     so long for the supervisor of a server that has crashed."""
     probe_path: str = Field(default="/", pattern=r"^(/[!-~]*)?$")
@@ -43,11 +46,11 @@ class RepairSettings(Section):
     """`Host` of that request, such as `shop.example.com`. Empty: [found at the balancer](repair.md#the-probe)."""
     probe_protocol: Literal["auto", "http", "https", "tcp"] = "auto"
     """What the probe speaks. `auto` follows the balancer, and `tcp` only connects."""
-    warm_up_s: float = number(120.0, "s", ge=0, le=86_400)
+    warm_up_s: float = number(_REPAIR.warm_up_s, "s", ge=0, le=86_400)
     """For how long a repaired server may be slow. Not set: at least `fleet.warm_up_s`, if that is set."""
-    service_per_hour: int = number(10, "repairs", ge=1)
+    service_per_hour: int = number(_REPAIR.service_per_hour, "repairs", ge=1)
     """Most repairs in a service within any hour."""
-    server_per_hour: int = number(3, "repairs", ge=1, le=100)
+    server_per_hour: int = number(_REPAIR.server_per_hour, "repairs", ge=1, le=100)
     """Most repairs of one server within any hour."""
 
     @property

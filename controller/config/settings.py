@@ -15,16 +15,18 @@ from pydantic import BaseModel, Field, JsonValue, PrivateAttr, SecretStr, create
 from controller.config.declaration_settings import KpiSettings, ParameterSettings
 from controller.config.ledger_settings import LedgerSettings
 from controller.config.repair_settings import RepairSettings
-from controller.config.sizes import EVIDENCE_NODES_MIN, for_size
+from controller.config.sizes import for_size
 from controller.readers.prometheus.signal_settings import SignalKind, SignalSettings
 from controller.runtime.endpoint import Endpoint
 from controller.runtime.settings_section import Section, number as _number
 from controller.runtime.suggestions import suggestion
 from controller.sources.settings import FleetSettings
+from metrics.gravity.defaults import EVIDENCE_TICKS, GRAVITY_CRITICAL, GRAVITY_UNIT, WARM_UP_S
 from metrics.kpi import (
     CATALOGUE,
     ERROR_RATIO,
     FLEET_CATALOGUE,
+    PERSISTENCE_TICKS,
     REPORTED_ERRORS,
     SLOW_RATIO,
     SLOW_TIME,
@@ -34,6 +36,11 @@ from metrics.kpi import (
     declared,
     with_limits,
 )
+from state.defaults import FLAP_OFFENCES, ClusterHealingDefaults, HealingDefaults, IsolationDefaults
+
+_ISOLATION = IsolationDefaults()
+_HEALING = HealingDefaults()
+_CLUSTER = ClusterHealingDefaults()
 
 
 class IsolationSettings(Section):
@@ -42,99 +49,98 @@ class IsolationSettings(Section):
     For servers, budgets apply to each service, and a cluster is a group of `fleet.group`, or else the whole service.
     """
 
-    confirm_ticks: int = _number(3, "ticks", ge=1)
+    confirm_ticks: int = _number(_ISOLATION.confirm_ticks, "ticks", ge=1)
     """Consecutive ticks with a score above `gravity.critical` that confirm a bad node, so that a spike isolates none.
     """
-    cluster_fraction_max: float = _number(1 / 3, "1", gt=0, lt=1)
+    cluster_fraction_max: float = _number(_ISOLATION.cluster_fraction_max, "1", gt=0, lt=1)
     """Share of a cluster that may be out of service: the others then carry at most half as much work again, and remain
     a clear majority. Not set: 0.5 for two servers with a `quorum` of 1."""
-    fraction_max: float = _number(0.30, "1", gt=0, lt=1)
+    fraction_max: float = _number(_ISOLATION.fraction_max, "1", gt=0, lt=1)
     """Share of all nodes that may be out of service, so that the others can carry their work. Not set: 0.34 for up to
     four servers, which allows one of three; 0.5 for two with a `quorum` of 1."""
-    absolute_max: int | None = _number(None, "nodes", ge=0)
+    absolute_max: int | None = _number(_ISOLATION.absolute_max, "nodes", ge=0)
     """Number of nodes that may be out of service. Not set: only the shares apply."""
-    quorum: int = _number(3, "nodes", ge=1)
+    quorum: int = _number(_ISOLATION.quorum, "nodes", ge=1)
     """Active nodes that every cluster keeps, to do the work and to be compared with each other. Not set: 2 for a
     service of up to four servers. Set 1 to let IACE drain one of two servers in any case. Set 2 to forbid that even
     where a lower weight would not keep users away from it."""
-    evidence_nodes_min: int = _number(EVIDENCE_NODES_MIN, "nodes", ge=1)
+    evidence_nodes_min: int = _number(_ISOLATION.evidence_nodes_min, "nodes", ge=1)
     """Nodes with trusted measurements that IACE needs to tell a bad one from its peers. Not set: 4 for a service of
     five servers, 3 for three or four, and 2 for two."""
-    rate_per_minute: float = _number(5.0, "1/min", gt=0)
+    rate_per_minute: float = _number(_ISOLATION.rate_per_minute, "1/min", gt=0)
     """Average number of isolations a minute; at least `rate_share` of the nodes."""
-    burst: float = _number(5.0, "nodes", ge=1)
+    burst: float = _number(_ISOLATION.burst, "nodes", ge=1)
     """Isolations that may happen in quick succession; at least `rate_share` of the nodes."""
-    rate_share: float = _number(0.25, "1", ge=0, lt=1)
+    rate_share: float = _number(_ISOLATION.rate_share, "1", ge=0, lt=1)
     """Share of the nodes that rate and burst allow at least, because many bad nodes would harm good ones if they had to
     wait."""
-    minute_share_max: float = _number(0.05, "1", gt=0, le=1)
+    minute_share_max: float = _number(_ISOLATION.minute_share_max, "1", gt=0, le=1)
     """Share of the nodes of all services together that may be isolated within a minute, and always 10 of them: a limit
     on errors of IACE itself. It does not apply to a single service."""
-    verify_s: float = _number(10.0, "s", gt=0)
+    verify_s: float = _number(_ISOLATION.verify_s, "s", gt=0)
     """How long an action may stay unverified by the plant before it counts as failed."""
-    backoff_base_s: float = _number(60.0, "s", gt=0)
+    backoff_base_s: float = _number(_ISOLATION.backoff_base_s, "s", gt=0)
     """Back-off: the shortest isolation, which grows with the number of recent ones. With scrapes over 5 s apart, a
     drain takes twelve scrape intervals instead, if that is longer and this is at least 60 s."""
-    backoff_max_s: float = _number(3600.0, "s", gt=0)
+    backoff_max_s: float = _number(_ISOLATION.backoff_max_s, "s", gt=0)
     """Upper limit of that back-off."""
-    backoff_jitter: float = _number(0.1, "1", ge=0, le=1)
+    backoff_jitter: float = _number(_ISOLATION.backoff_jitter, "1", ge=0, le=1)
     """Share by which a back-off is randomly lengthened, by node and offence, so that nodes isolated together do not
     return together."""
-    forgive_s: float = _number(600.0, "s", gt=0)
+    forgive_s: float = _number(_ISOLATION.forgive_s, "s", gt=0)
     """Healthy time that removes one offence."""
-    flap_offences: int = _number(6, "isolations", ge=2)
+    flap_offences: int = _number(FLAP_OFFENCES, "isolations", ge=2)
     """Number of isolations after which a node stays isolated until an operator restores it. Not set: the default
     applies to QECS nodes only, and IACE keeps trying a server until it is healthy."""
-    ttl_s: float = _number(900.0, "s", gt=0, le=100_000_000)
+    ttl_s: float = _number(_ISOLATION.ttl_s, "s", gt=0, le=100_000_000)
     """Time limit of an isolation, renewed on evidence, so that a crashed controller leaves no node isolated
     permanently. A value below four minutes may be raised to that."""
-    readmit_gravity: float = _number(0.75, "g0", gt=0)
+    readmit_gravity: float = _number(_ISOLATION.readmit_gravity, "g0", gt=0)
     """Score below which an isolated node counts as clean: half of the default `gravity.critical`, so that a node near
     that limit does not leave and return repeatedly. In a QECS cluster, the 99th percentile of healthy nodes' |g|."""
-    probation_ticks: int = _number(60, "ticks", ge=1)
+    probation_ticks: int = _number(_ISOLATION.probation_ticks, "ticks", ge=1)
     """Healthy ticks before a probation ends, as some faults do not show at first; a QECS node also needs them before it
-    is readmitted. If ticks are longer than 15 s, the time that these would take at 15 s, but at least 3 of them. With
-    another value than the default, a server keeps its first weight until the end, instead of getting more in steps."""
-    reduced_share: float = _number(0.1, "1", gt=0, le=1)
+    is readmitted. If ticks are longer than 15 s, the time that these would take at 15 s, but at least 3 of them."""
+    reduced_share: float = _number(_ISOLATION.reduced_share, "1", gt=0, le=1)
     """Share of its usual requests that a slow server keeps, by a lower weight, if a limit forbids its drain; one that
     fails keeps fewer. Above 0.5 IACE lowers no weight."""
-    checks_capacity: bool = True
+    checks_capacity: bool = _ISOLATION.checks_capacity
     """Whether IACE judges from open requests how much the other servers can take. It then waits out queues, lowers
     weights in steps, and undoes an isolation that overloads them. Turn it off only where servers never queue."""
-    takes_precautions: bool = True
+    takes_precautions: bool = _ISOLATION.takes_precautions
     """Whether a server gets a lower weight for some seconds at the first clear sign of an unconfirmed fault."""
-    moves_sessions: bool = True
+    moves_sessions: bool = _ISOLATION.moves_sessions
     """Whether IACE may take further steps for users who stay with a bad server, as by a cookie, which ends their
     sessions. If not, it tells you instead."""
-    session_price_s: float = _number(10.0, "s", ge=0)
+    session_price_s: float = _number(_ISOLATION.session_price_s, "s", ge=0)
     """The wait that is as bad for a user as a lost session; a failed request counts as 10 s. Sessions move if their
     next ten requests would save more. Set 0 if your servers share their sessions."""
-    keys_may_move: bool = False
+    keys_may_move: bool = _ISOLATION.keys_may_move
     """Whether any server can answer any request although a key chooses the server, as with caches. Otherwise IACE takes
     no server away from [work that only it can do](keys.md)."""
-    routes_by_key: bool = False
+    routes_by_key: bool = _ISOLATION.routes_by_key
     """Whether a key in the request chooses the server although IACE cannot see that, as behind a balancer that a
     program drains."""
-    zone_mode: Literal["observe", "approve", "act"] = "approve"
+    zone_mode: Literal["observe", "approve", "act"] = _ISOLATION.zone_mode
     """What IACE does about a group of `fleet.group` that is bad as a whole: nothing, or it moves the requests to the
     other groups of the service, after `iace approve` or automatically."""
-    backup_mode: Literal["observe", "approve", "act"] = "approve"
+    backup_mode: Literal["observe", "approve", "act"] = _ISOLATION.backup_mode
     """What IACE does about the only active server of an HAProxy backend if it is bad and has a healthy `backup`:
     nothing, or it drains the server, after `iace approve` or automatically."""
-    cordon_mode: Literal["observe", "approve", "act"] = "approve"
+    cordon_mode: Literal["observe", "approve", "act"] = _ISOLATION.cordon_mode
     """Whether IACE cordons a bad Kubernetes node if it has the permission: never, after `iace approve`, or at once."""
-    cordons_max: int = _number(1, "nodes", ge=0)
+    cordons_max: int = _number(_ISOLATION.cordons_max, "nodes", ge=0)
     """Kubernetes nodes that IACE may keep cordoned at a time."""
-    bad_host_s: float = _number(3600.0, "s", gt=0, le=604_800)
+    bad_host_s: float = _number(_ISOLATION.bad_host_s, "s", gt=0, le=604_800)
     """For how long a bad Kubernetes node gets no replacements, or stays cordoned."""
-    storm_fraction: float = _number(0.55, "1", gt=0, lt=1)
+    storm_fraction: float = _number(_ISOLATION.storm_fraction, "1", gt=0, lt=1)
     """If this share of the assessed nodes looks bad in the same tick, IACE suspects a shared cause or wrong
     measurements instead, and isolates none of them."""
-    storm_cooldown_s: float = _number(60.0, "s", ge=0)
+    storm_cooldown_s: float = _number(_ISOLATION.storm_cooldown_s, "s", ge=0)
     """Time with plausible evidence before SAFE_MODE ends automatically."""
-    doubt_ticks: int = _number(30, "ticks", ge=1)
+    doubt_ticks: int = _number(_ISOLATION.doubt_ticks, "ticks", ge=1)
     """Ticks in which sensors contradict the service's results before SAFE_MODE; until then isolations only wait."""
-    safe_mode_auto_clear: bool = True
+    safe_mode_auto_clear: bool = _ISOLATION.safe_mode_auto_clear
     """Whether SAFE_MODE ends automatically after its cause has ended."""
 
 
@@ -337,21 +343,21 @@ class ScheduleSettings(Section):
     """How often `iace govern` writes buffered telemetry to its store, even if a batch is not full."""
     housekeeping_s: float = _number(60.0, "s", ge=0.01, le=1_000_000)
     """How often `iace govern` journals the number of refused requests and takes due snapshots."""
-    persistence_ticks: int = _number(30, "ticks", ge=1)
+    persistence_ticks: int = _number(PERSISTENCE_TICKS, "ticks", ge=1)
     """Last ticks by which the final KPIs are assessed: healthy clusters of 5 nodes breach limits for single ticks."""
 
 
 class GravitySettings(Section):
     """The score of every node, which says how much worse it is than its peers. In a QECS cluster, it is |g|."""
 
-    critical: float = _number(1.5, "g0", gt=0)
+    critical: float = _number(GRAVITY_CRITICAL, "g0", gt=0)
     """Score above which a node is bad. In QECS clusters, where that is a gravity well, none of 7 million healthy
     node-ticks exceeded 1.35."""
-    unit: float = _number(0.40, "1", gt=0)
+    unit: float = _number(GRAVITY_UNIT, "1", gt=0)
     """Base of g0, the unit in which |g| is measured; it grows with the spread that all nodes share."""
-    evidence_ticks: int = _number(20, "ticks", ge=1)
+    evidence_ticks: int = _number(EVIDENCE_TICKS, "ticks", ge=1)
     """Trusted ticks of a node before it is assessed: the span of the field's moving averages."""
-    warm_up_s: float = _number(30.0, "s", ge=0, le=3600)
+    warm_up_s: float = _number(WARM_UP_S, "s", ge=0, le=3600)
     """For how long a node may do less work than its peers after it has returned or joined. Failed and invalid
     transactions count at once."""
 
@@ -359,7 +365,7 @@ class GravitySettings(Section):
 class HealingSettings(Section):
     """Steering of the cluster's parameters. Each episode is a trial: applied, measured, then kept or rolled back."""
 
-    enabled: bool = True
+    enabled: bool = _HEALING.enabled
     """Whether trials are made."""
     auto_apply: bool | None = None
     """Whether Phase IV also applies its own proposals. Healing while governing does not depend on this. Not set: yes
@@ -368,59 +374,59 @@ class HealingSettings(Section):
     """Whether trials are also made while all KPIs are within their limits, to keep margins, save cost or bring
     the supply back to its start. A supply that runs away is corrected in any case. Not set: yes on `embedded`,
     no elsewhere."""
-    step: float = _number(1.5, "1", gt=1, le=4)
+    step: float = _number(_HEALING.step, "1", gt=1, le=4)
     """Largest factor by which the search moves a coupling beyond the values that it has had. The steps of your own
     parameters grow with it, and may be twice as large once one has helped, or far outside a limit."""
-    trigger_ticks: int = _number(10, "ticks", ge=1)
+    trigger_ticks: int = _number(_HEALING.trigger_ticks, "ticks", ge=1)
     """A trial starts if a KPI is outside its limit in more than half of these ticks and the environment explains it.
     If the cluster is about to collapse, one tick is enough."""
-    baseline_ticks: int = _number(10, "ticks", ge=1)
+    baseline_ticks: int = _number(_HEALING.baseline_ticks, "ticks", ge=1)
     """Window before a trial that serves as its baseline, and is compared with it if IACE has no better estimate."""
-    settle_ticks: int = _number(10, "ticks", ge=1)
+    settle_ticks: int = _number(_HEALING.settle_ticks, "ticks", ge=1)
     """Ticks between applying and measuring, in which the transient passes. The search allows for a delay of up to
     180 s, and for proportionally more if you raise this."""
-    measure_ticks: int = _number(40, "ticks", ge=2)
+    measure_ticks: int = _number(_HEALING.measure_ticks, "ticks", ge=2)
     """Ticks over which the last step of a trial is measured, and again if the result is unclear. The search
     decides that itself."""
-    level: float = _number(0.05, "1", gt=0, le=0.4)
+    level: float = _number(_HEALING.level, "1", gt=0, le=0.4)
     """Significance level: probability that noise is mistaken for the effect of a trial."""
-    holdoff_s: float = _number(60.0, "s", ge=0)
+    holdoff_s: float = _number(_HEALING.holdoff_s, "s", ge=0)
     """No trial starts for this long after 1 % of the nodes left or returned, because KPIs change with them."""
-    holdoff_model_s: float = _number(10.0, "s", ge=0)
+    holdoff_model_s: float = _number(_CLUSTER.holdoff_model_s, "s", ge=0)
     """Replaces `holdoff_s` if a change of the environment, and not those nodes, explains the KPIs."""
-    suspect_s: float = _number(60.0, "s", ge=0)
+    suspect_s: float = _number(_CLUSTER.suspect_s, "s", ge=0)
     """How long single conspicuous but unconfirmed nodes delay trials."""
-    trials_max: int = _number(6, "trials", ge=1)
+    trials_max: int = _number(_HEALING.trials_max, "trials", ge=1)
     """Consecutive trials without recovery after which an alert fires, and healing without a model pauses."""
-    backoff_base_s: float = _number(600.0, "s", gt=0)
+    backoff_base_s: float = _number(_HEALING.backoff_base_s, "s", gt=0)
     """Length of that pause; doubled each consecutive time."""
-    backoff_max_s: float = _number(7200.0, "s", gt=0)
+    backoff_max_s: float = _number(_HEALING.backoff_max_s, "s", gt=0)
     """Upper limit of that pause."""
-    burst: float = _number(10.0, "trials", ge=1)
+    burst: float = _number(_HEALING.burst, "trials", ge=1)
     """Trials that may be made without a pause."""
-    per_hour: float = _number(30.0, "1/h", gt=0)
+    per_hour: float = _number(_HEALING.per_hour, "1/h", gt=0)
     """Average number of trials an hour."""
-    min_effect: float = _number(0.002, "1", ge=0)
+    min_effect: float = _number(_HEALING.min_effect, "1", ge=0)
     """Smallest change of the constraint violation that counts as an effect."""
-    verify_s: float = _number(10.0, "s", gt=0)
+    verify_s: float = _number(_HEALING.verify_s, "s", gt=0)
     """How long a change may stay unverified by the plant before it counts as failed. A system that may show
     its writes late gets at least 120 s. A step after which the KPIs are missing is taken back within this time, or
     within 10 s if that is longer."""
-    supply_tolerance: float = _number(0.03, "1", ge=0)
+    supply_tolerance: float = _number(_CLUSTER.supply_tolerance, "1", ge=0)
     """Share by which the supply may differ from its start before α is adjusted."""
-    alpha_step: float = _number(0.5, "1", gt=0, le=2)
+    alpha_step: float = _number(_HEALING.slow_step, "1", gt=0, le=2)
     """Largest change of α at a time."""
-    alpha_every_s: float = _number(300.0, "s", ge=0)
-    """Minimum time between two changes of α; your own value may return at any time. Not set: a calculated step against
-    a runaway supply, or against a lack of money, does not wait."""
-    search_alpha: bool = False
+    alpha_every_s: float = _number(_HEALING.slow_every_s, "s", ge=0)
+    """Minimum time between two changes of α; your own value may return at any time. A calculated step against a
+    runaway supply, or against a lack of money, does not wait."""
+    search_alpha: bool = _HEALING.searches_slow
     """Whether healing without a model may try other values of α for any broken limit, and not only for ΔH."""
-    early_gain: float = _number(0.005, "1", gt=0)
+    early_gain: float = _number(_CLUSTER.early_gain, "1", gt=0)
     """Expected decrease of the violation, including missed margins, that a step needs while all KPIs are
     within their limits; divided by the trust in the model."""
-    improve_every_s: float = _number(120.0, "s", ge=0)
+    improve_every_s: float = _number(_CLUSTER.improve_every_s, "s", ge=0)
     """Minimum time between the start of a trial and a trial that only saves cost; divided by the trust in the model."""
-    improve_gain: float = _number(0.05, "1", gt=0)
+    improve_gain: float = _number(_CLUSTER.improve_gain, "1", gt=0)
     """Expected saving, as a share of the action cost, that a trial needs if it only saves cost, besides `min_effect`.
     """
 

@@ -1,8 +1,10 @@
 """Fits the budgets of isolations to the size of a small service."""
 
+from state.defaults import IsolationDefaults
+
 PAIR = 2
 SMALL = 4  # nodes up to which the usual budgets forbid every isolation
-EVIDENCE_NODES_MIN = 5  # unless it is configured
+EVIDENCE_NODES_MIN = IsolationDefaults().evidence_nodes_min
 
 
 def for_size(nodes: int, quorum: int | None = None) -> dict[str, float]:

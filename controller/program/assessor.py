@@ -8,8 +8,8 @@ from types import MappingProxyType
 import numpy as np
 
 from metrics.anomaly.watch import AnomalyWatch, IncidentDetector
-from metrics.assessment import PERSISTENCE_TICKS, UNKNOWN, Assessment, PlantAssessor
-from metrics.kpi import Kpi, Persistence
+from metrics.assessment import UNKNOWN, Assessment, PlantAssessor
+from metrics.kpi import PERSISTENCE_TICKS, Kpi, Persistence
 from metrics.limit_forecast import LimitForecaster
 from metrics.observation import Observation
 

@@ -21,9 +21,7 @@ from typing import Any
 
 FILE = "balancer.json"  # in the directory of a controller's journal; names the load balancer
 FILE_VERSION = 2  # version 1 mostly lacks `haproxy_cfg` in its settings
-# The content of that file once `iace release` has readmitted all servers. It keeps version 1, because the process of an
-# earlier release may still be waiting for exactly these bytes.
-RELEASED = b'{"released": true, "schema_version": 1}'
+RELEASED = b'{"released": true, "schema_version": %d}' % FILE_VERSION  # its content once nothing is left to undo
 CHECK_S = 1.0  # interval at which it checks that file, once its controller has ended
 ENDING_S = 3.0  # for which a killed controller may still hold its lock, after its pipe was closed
 RETRY_S = 5.0  # after a failed attempt

@@ -13,14 +13,14 @@ from typing import cast
 import numpy as np
 
 from metrics.anomaly.watch import AnomalyWatch, IncidentDetector
-from metrics.assessment import PERSISTENCE_TICKS, UNKNOWN, Assessment, PlantAssessor
+from metrics.assessment import UNKNOWN, Assessment, PlantAssessor
 from metrics.findings import SHOWN_CRITICAL
 from metrics.fleet import coverage
 from metrics.fleet.peer_findings import PeerFindings
 from metrics.fleet.peers import PeerComparison
 from metrics.fleet.probations import Probations
 from metrics.fleet.service_totals import fleet_shares, reduced_nodes
-from metrics.kpi import FLEET_CATALOGUE, Kpi, Persistence
+from metrics.kpi import FLEET_CATALOGUE, PERSISTENCE_TICKS, Kpi, Persistence
 from metrics.observation import Bools, Fleet, Observation, Topology, fleet_of
 from metrics.small_arrays import has_any
 
@@ -51,7 +51,8 @@ class _FleetLife:
         self.last: Assessment | None = None
         self._catalogue = catalogue
         self._gravity_critical = gravity_critical
-        self._peers, self._probations = PeerComparison(), Probations()
+        self._peers = PeerComparison()
+        self._probations = Probations()
         self._persistence = {name: Persistence(kpi, persistence_ticks) for name, kpi in catalogue.items()}
         self._detector = IncidentDetector(len(catalogue))
         self._watch = AnomalyWatch(catalogue)

@@ -36,15 +36,13 @@ from numpy.typing import NDArray
 from metrics.averages import NORMAL_MAD, clipped, gap_weight, median
 from metrics.figures import SERVICE_COMPONENT, SYMPTOMS
 from metrics.findings import SILENT_TICKS, Check, Finding, Findings, Verdict
+from metrics.gravity.defaults import EVIDENCE_TICKS, GRAVITY_CRITICAL, GRAVITY_UNIT
 from metrics.number_text import percent
 from metrics.observation import Bools, Floats, Indices, NodeSignals, Observation, ReportedGravity, Topology, in_both
 from metrics.sensor_limits import COUNT_MAX
 
 Vectors = NDArray[np.complex128]
 
-GRAVITY_CRITICAL = 1.5  # G_CRIT: no healthy node-tick of 7 million exceeded 1.35
-GRAVITY_UNIT = 0.40  # g0 in a healthy environment
-EVIDENCE_TICKS = 20  # the time constant of the averages, which start at 0 and are too low before
 PRIOR_SPREAD = 0.12  # spread of q in a healthy system, towards which a small sample is shrunk
 PRIOR_NODES = 20.0  # weight of that prior in nodes: the raw MAD of 5 nodes is useless
 REFERENCE_SPREAD = 0.18  # spread of q up to which the unit g0 stays at its base

@@ -10,8 +10,6 @@ import numpy as np
 
 from metrics.observation import Floats, NodeId, Observation, columns_of
 
-WARM_UP_S = 30.0
-
 
 class NodeWarmUps:
     """Follows for how long each node of one cluster has been in service."""

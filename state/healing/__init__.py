@@ -14,6 +14,7 @@ from typing import Self
 from metrics.notation import PLAIN, Notation, as_json
 from metrics.parameters import Parameters
 from state.action import Refusal
+from state.defaults import HealingDefaults
 from state.governor_inputs import Assessed, Draft, Replied, Unmeasured
 from state.healing.declarations import Group, Limits, Role, Tunable
 from state.nodes.guards.guards import Guard
@@ -37,27 +38,9 @@ class Activity(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class HealingPolicy:
+class HealingPolicy(HealingDefaults):
     """The settings of `[healing]`, which `controller/config/settings.py` describes, and the declarations."""
 
-    enabled: bool = True
-    step: float = 1.5
-    trigger_ticks: int = 10
-    baseline_ticks: int = 10
-    settle_ticks: int = 10
-    measure_ticks: int = 40
-    level: float = 0.05
-    min_effect: float = 0.002
-    holdoff_s: float = 60.0
-    trials_max: int = 6
-    backoff_base_s: float = 600.0
-    backoff_max_s: float = 7200.0
-    burst: float = 10.0
-    per_hour: float = 30.0
-    verify_s: float = 10.0
-    slow_step: float = 0.5  # these three are for parameters with `Role.SLOW`
-    slow_every_s: float = 300.0
-    searches_slow: bool = False
     load: str = ""
     limits: Limits = field(default_factory=Limits)
     parameters: tuple[Tunable, ...] = ()

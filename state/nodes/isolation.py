@@ -15,8 +15,6 @@ Source: docs/isolation.md. Checking budgets after the action avoids isolating on
 Kubernetes' node-lifecycle controller.
 """
 
-from __future__ import annotations
-
 import hashlib
 import math
 from collections.abc import Callable, Sequence
@@ -28,8 +26,10 @@ from numpy.typing import NDArray
 
 from metrics.findings import Findings
 from metrics.fleet.windows import USUAL_WINDOWS_S, WINDOW_SCRAPES
+from metrics.gravity.defaults import GRAVITY_CRITICAL
 from metrics.kpi import ERROR_RATIO
 from metrics.observation import Floats, ServiceId, Topology
+from state.defaults import FLAP_OFFENCES, IsolationDefaults
 from state.governor_inputs import ServicePart
 from state.journal.records import DurableState
 from state.nodes.repair_policy.policy import ProbePolicy, RepairPolicy
@@ -39,7 +39,6 @@ SLOW_HARM = 0.1  # harm of a slow request, relative to a failed one
 KNOWN_MIN = 0.5  # share of the serving nodes that must report their load
 TICK_MAX_S = 15.0  # longest tick for which rules count ticks; with longer ticks fewer are enough
 RENEW_BEFORE_S = 120.0  # a trial forbids renewals for some 70 s, and no isolation may expire meanwhile
-PROBATION_TICKS = 60  # by default; a probation of another length was chosen on purpose, and is not taken in steps
 LAG_TICKS = 3  # by which the evidence may lag behind the balancer's state
 TICKS_MIN = 3  # fewest ticks that such a rule needs, however long they are
 STEADY_BACKOFFS = 10  # multiple of the shortest back-off at which that of a server stops growing for some hours
@@ -55,94 +54,33 @@ class Mode(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class IsolationPolicy:
-    """Every number of the policy; the names carry the units, and ticks are ticks with trusted evidence.
+class IsolationPolicy(IsolationDefaults):
+    """The settings of `[isolation]` for one service, and what follows for it from other settings.
 
     Attributes:
         gravity_critical: |g| above which a node or cluster looks bad.
-        confirm_ticks: ticks in a row after which a bad node is confirmed.
-        cluster_fraction_max, fraction_max: largest share of the nodes that could serve now that may be isolated after
-            the action, of a cluster and of all.
-        absolute_max: the same as a number of nodes; None for no such limit.
-        quorum: active nodes that every cluster keeps.
-        evidence_nodes_min: fewest trusted nodes with which a node is judged.
-        rate_per_minute, burst: the token bucket of isolations.
-        rate_share: lower bound of rate and burst, as a share of the nodes.
-        verify_s: how long an action may stay unverified.
-        backoff_base_s, backoff_max_s: shortest isolation, multiplied by the recent isolations, and its cap.
-        backoff_jitter: random extension of a back-off, as a share, so that nodes do not return together.
-        forgive_s: seconds of healthy evidence after which one offence is forgiven.
         flap_offences: number of isolations after which only an operator restores a node; None if IACE keeps trying.
-        ttl_s: time limit of an isolation.
-        readmit_gravity: |g| below which an isolated node counts as clean.
-        probation_ticks: clean ticks before re-admission, and again before full trust; see `lasting_ticks`.
-        storm_fraction: share of the assessed nodes above which simultaneous bad nodes mean that the sensors are wrong.
-        storm_cooldown_s: time without new problems before SAFE_MODE ends automatically.
-        doubt_ticks: ticks of contradicted sensors before SAFE_MODE.
-        safe_mode_auto_clear: whether SAFE_MODE may end automatically.
-        judges_benefit: True if isolations that do not reduce the fleet's share of bad requests are reverted.
-        load_max: highest average utilisation of the remaining nodes, as a share of their capacity; None for no limit.
-        minute_share_max: share of the nodes of all services together that may be isolated within a minute, if there are
-            several services; it limits the damage of an error in the controller.
-        reduced_share: share of its requests that a slow node keeps if it may not be drained; over a half for all.
-        mode, zone_mode, backup_mode: what is done about a bad node, a bad zone, and a bad node that has a backup.
-        checks_capacity: whether the rule in `capacity/` applies, which needs `judges_benefit` too.
+        judges_benefit: True if isolations that do not reduce the fleet's share of bad requests are reverted. The rule
+            in `capacity/` needs this, besides `checks_capacity`.
         foresees_capacity: whether that rule decides the first step even without `judges_benefit`, as in a backtest.
-        takes_precautions: whether a node gets a lower weight for some seconds at the first sign of a fault.
+        load_max: highest average utilisation of the remaining nodes, as a share of their capacity; None for no limit.
+        mode: what is done about a bad node.
         repair: how a bad node is repaired; None for no repairs.
         probe: how IACE probes a server before it repairs it or ends its sessions.
-        cordon_mode, cordons_max: what is done about a bad host, and how many may be cordoned at a time.
-        bad_host_s: for how long a bad host is avoided or cordoned.
-        moves_sessions, session_price_s: whether users may lose their sessions, and the wait that is as bad as that.
-        keys_may_move, routes_by_key: what the operator says about the keys of requests; see `guards/bound_requests.py`.
         may_leave_one: whether the limits are only the defaults for two nodes; see `if_weights_fail`.
         judges_cluster: whether the isolations in a QECS cluster get a verdict; False for a past, which does not react.
     """
 
-    gravity_critical: float = 1.5
-    confirm_ticks: int = 3
-    cluster_fraction_max: float = 1 / 3
-    fraction_max: float = 0.30
-    absolute_max: int | None = None
-    quorum: int = 3
-    evidence_nodes_min: int = 5
-    rate_per_minute: float = 5.0
-    burst: float = 5.0
-    rate_share: float = 0.25
-    verify_s: float = 10.0
-    backoff_base_s: float = 60.0
-    backoff_max_s: float = 3600.0
-    backoff_jitter: float = 0.1
-    forgive_s: float = 600.0
-    flap_offences: int | None = 6
-    ttl_s: float = 900.0
-    readmit_gravity: float = 0.75
-    probation_ticks: int = PROBATION_TICKS
-    storm_fraction: float = 0.55
-    storm_cooldown_s: float = 60.0
-    doubt_ticks: int = 30
-    safe_mode_auto_clear: bool = True
+    gravity_critical: float = GRAVITY_CRITICAL
+    flap_offences: int | None = FLAP_OFFENCES
     judges_benefit: bool = False
     foresees_capacity: bool = False
     load_max: float | None = None
-    minute_share_max: float = 0.05
-    reduced_share: float = 0.1
     mode: Mode = Mode.ACT
-    zone_mode: str = Mode.APPROVE
-    backup_mode: str = Mode.APPROVE
-    checks_capacity: bool = True
-    takes_precautions: bool = True
     repair: RepairPolicy | None = None
     probe: ProbePolicy = field(default_factory=ProbePolicy)
-    cordon_mode: str = Mode.APPROVE
-    cordons_max: int = 1
-    bad_host_s: float = 3600.0
-    moves_sessions: bool = True
-    session_price_s: float = 10.0
     may_leave_one: bool = False
     judges_cluster: bool = True
-    keys_may_move: bool = False
-    routes_by_key: bool = False
 
     @property
     def if_weights_fail(self) -> IsolationPolicy:
@@ -291,7 +229,8 @@ def harm(findings: Findings, node: int) -> float | None:
 
     It is the share that fails. Slow requests do less harm, and so does a bad gauge.
     """
-    harms, is_on_probation = [], findings.probation(node) is not None
+    harms = []
+    is_on_probation = findings.probation(node) is not None
     for figure in findings.figures(node):
         if figure.kpi:
             bad, requests = (float(rates[node]) for rates in findings.latest_rates(figure.signal))
@@ -311,7 +250,8 @@ def remaining_load(load: Floats, serving: NDArray[np.bool_], budget: BudgetState
         budget: the isolated nodes, including those of this tick.
         node: index of the node to be drained.
     """
-    known_load, count = load[serving & np.isfinite(load)], int(np.count_nonzero(serving))
+    known_load = load[serving & np.isfinite(load)]
+    count = int(np.count_nonzero(serving))
     if len(known_load) <= KNOWN_MIN * count:
         return None
     staying = serving & ~budget.out & ~budget.reduced

@@ -7,6 +7,7 @@ from functools import cached_property
 
 from metrics.kpi import KPI_LABELS
 from metrics.parameters import PARAMETER_BOUNDS
+from state.defaults import ClusterHealingDefaults
 from state.healing import HealingPolicy
 from state.healing.declarations import STEP_FACTOR, Limits, Role, Target, Tunable
 
@@ -67,18 +68,11 @@ QECS_PARAMETERS = (
 
 
 @dataclass(frozen=True, slots=True)
-class ClusterPolicy(HealingPolicy):
+class ClusterPolicy(HealingPolicy, ClusterHealingDefaults):
     """The settings of `[healing]` for a QECS cluster. Its slow parameter is α."""
 
     limits: ClusterLimits = field(default_factory=ClusterLimits)
     parameters: tuple[Tunable, ...] = QECS_PARAMETERS
-    holdoff_model_s: float = 10.0
-    suspect_s: float = 60.0
-    supply_tolerance: float = 0.03
-    urgent_alpha_every_s: float = 0.0  # for the calculated steps against a runaway supply, or a lack of money
-    early_gain: float = 0.005
-    improve_every_s: float = 120.0
-    improve_gain: float = 0.05
     preventive: bool = True
 
     @property

@@ -177,8 +177,8 @@ class ClusterHealing(HealedSystem):
         return {"cause": likely_cause(*facts), "remedy": remedy(*facts)}
 
     def _slow_every_s(self) -> float:
-        policy = self._cluster.policy
-        return policy.urgent_alpha_every_s if self._cluster.supply.is_known else policy.slow_every_s
+        """A calculated step against a runaway supply, or a lack of money, does not wait."""
+        return 0.0 if self._cluster.supply.is_known else self.policy.slow_every_s
 
     def _disturbances(self, state: DurableState, tick: Assessed, need: Need) -> Iterator[Check]:
         return self._gate.checks(state, tick.assessment, need)

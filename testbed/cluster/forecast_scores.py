@@ -5,8 +5,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from metrics.assessment import PERSISTENCE_TICKS
-from metrics.kpi import CATALOGUE, KpiStatus, Persistence
+from metrics.kpi import CATALOGUE, PERSISTENCE_TICKS, KpiStatus, Persistence
 from metrics.limit_forecast import LimitForecast, LimitForecaster
 from metrics.observation import Observation
 from testbed.cluster.kpi_series import CALM_TICKS, Series

@@ -5,8 +5,6 @@ daemon also needs an alert with such a sentence. A run without a fault must rais
 is read from the cluster, never from IACE. Some clusters of ten nodes break a limit without any fault; IACE may say so.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
@@ -14,8 +12,7 @@ from enum import StrEnum
 
 import numpy as np
 
-from metrics.assessment import PERSISTENCE_TICKS
-from metrics.kpi import CATALOGUE, KpiStatus
+from metrics.kpi import CATALOGUE, PERSISTENCE_TICKS, KpiStatus
 from testbed.cluster.faults import KINDS, NO_FAULT, Case, Part
 from testbed.cluster.runs import History, Run
 

@@ -5,7 +5,7 @@ import pytest
 
 from metrics.cluster_assessor import Assessor
 from metrics.cluster_diagnosis import likely_cause
-from metrics.gravity.node_comparison import GRAVITY_CRITICAL
+from metrics.gravity.defaults import GRAVITY_CRITICAL
 from metrics.observation import SIGNAL_NAMES, NodeSignals, Observation, Topology
 from metrics.parameters import Parameters
 from metrics.weak_service import WeakServiceWatch

@@ -1,7 +1,5 @@
 """Drains servers and reads their counters over HAProxy's runtime API."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING
@@ -85,7 +83,7 @@ class HAProxyKind(BalancerKind):
     def make_actuator(self) -> Actuator:
         from controller.balancers.haproxy.drain import HAProxy
 
-        return HAProxy(self.sockets, self.governed, self.readmit_share, self.haproxy_cfg)
+        return HAProxy(self.sockets, self.governed, self.haproxy_cfg)
 
     def make_counters(self) -> ServerCounters:
         from controller.balancers.haproxy.stats import HAProxyCounters
@@ -125,7 +123,7 @@ class HAProxyKind(BalancerKind):
         )
         with remedy(to_do, PlantError):
             for address in self.sockets:
-                balancer = HAProxy([address], self.governed, self.readmit_share, self.haproxy_cfg)
+                balancer = HAProxy([address], self.governed, self.haproxy_cfg)
                 socket = StatsSocket(address)
                 require(balancer.nodes(frozenset(), deadline_s), f"{address}: no server in {self.governed}", to_do)
                 servers += balancer.servers

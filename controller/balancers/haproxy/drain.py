@@ -50,28 +50,20 @@ class HAProxy(Actuator):
     """The servers of some backends, at one HAProxy or at several that share the work.
 
     `sockets` need `level admin`, see `StatsSocket` for their forms. `backends` may be the name of a single one.
-    `readmit_share` serves to recognise the probations of earlier releases. `files` are HAProxy's configuration, if the
-    user names it. Raises `ConfigInvalidError` for an invalid address or backend.
+    `files` are HAProxy's configuration, if the user names it. Raises `ConfigInvalidError` for an invalid address or
+    backend.
     """
 
     has_cheap_weights = True
     reports_open_requests = True
 
-    def __init__(
-        self,
-        sockets: Sequence[str],
-        backends: GovernedBackends | str,
-        readmit_share: float = 1.0,
-        files: Sequence[str] = (),
-    ) -> None:
+    def __init__(self, sockets: Sequence[str], backends: GovernedBackends | str, files: Sequence[str] = ()) -> None:
         if not sockets:
             raise ConfigInvalidError("fleet.actuator.sockets", ["expected the path of at least one `stats socket`"])
         self._backends = GovernedBackends(backends) if isinstance(backends, str) else backends
         for setting, problem in self._backends.problems():
             raise ConfigInvalidError(f"fleet.actuator.{setting}", [problem])
-        self._balancers = tuple(
-            Balancer(address, self._backends, readmit_share, files) for address in dict.fromkeys(sockets)
-        )
+        self._balancers = tuple(Balancer(address, self._backends, files) for address in dict.fromkeys(sockets))
         self._drained_by_us: frozenset[str] = frozenset()  # by the caller's journal, and by our commands since
         self._marks_to_keep: dict[str, Mark] = {}  # of the journal's drains, to repeat them after a reload
         self._may_act = False  # a dry run calls `keep` with the journal's isolations too, but never `complete`
@@ -308,7 +300,7 @@ class HAProxy(Actuator):
 
     def complete(self, on_probation: frozenset[str], deadline_s: float, *, renew: bool = True) -> None:
         """Hand drains over to operators, and end old ones that HAProxy has loaded from its state file."""
-        del renew
+        del on_probation, renew
         self._may_act = True
         nodes: set[str] = set()
         for balancer in self._balancers:
@@ -318,7 +310,7 @@ class HAProxy(Actuator):
             ends_s = time.monotonic() + deadline_s
             with suppress(PlantError):  # retried at the next call
                 for balancer in self._read_servers("to end old drains", ends_s, nodes):
-                    balancer.complete(on_probation, self._drained_by_us, ends_s)
+                    balancer.complete(self._drained_by_us, ends_s)
 
     def weights(self, nodes: Collection[str], deadline_s: float) -> Sequence[WeightTable]:
         """The weights of each backend at each balancer that answers."""

@@ -58,17 +58,14 @@ class _Batch:
 
 
 class Balancer:
-    """One HAProxy and its governed servers; `readmit_share` as for `HAProxy`."""
+    """One HAProxy and its governed servers."""
 
-    def __init__(
-        self, address: str, backends: GovernedBackends, readmit_share: float, files: Sequence[str] = ()
-    ) -> None:
+    def __init__(self, address: str, backends: GovernedBackends, files: Sequence[str] = ()) -> None:
         self.socket = StatsSocket(address)
         self.saved = SavedNotes()
         self.drains = OwnDrains(self.socket, backends, self.saved)
         self.weights = ServerWeights(self.socket, backends, self.saved, self.drains)
         self.maintenance = Maintenance(self.socket, backends, self.saved)
-        self._former_share: float | None = readmit_share  # None once the probations of an earlier release were read
         self.servers: dict[str, Server] = {}  # as it had them when it last answered, with our changes since
         self._names: Mapping[str, Sequence[str]] = {}  # of the servers of each backend
         self._batch: _Batch | None = None
@@ -459,10 +456,8 @@ class Balancer:
         return server.changed_s > time.monotonic() - self.socket.uptime_s(ends_s) - _SAME_S
 
     def unfinished(self, isolated_nodes: frozenset[str]) -> AbstractSet[str]:
-        """The servers that `complete` has to read again: those that it will change, or at first a changed weight."""
-        servers = self.servers.values() if self._former_share is not None else ()
-        changed = {server.name for server in servers if server.weight != server.configured}
-        return changed | self._taken_over() | self._ended(isolated_nodes)
+        """The servers that `complete` will change, and so has to read again."""
+        return self._taken_over() | self._ended(isolated_nodes)
 
     def _taken_over(self) -> set[str]:
         """The servers that an operator has taken out after IACE had drained them."""
@@ -473,11 +468,8 @@ class Balancer:
         noted = (self.drains.notes.keys() & self.servers.keys()) - isolated_nodes
         return {node for node in noted if node in self.drains.outdated or not self.has_own_drain(node)}
 
-    def complete(self, on_probation: Collection[str], isolated_nodes: frozenset[str], ends_s: float) -> None:
-        """Hand drains over to operators, and remove ended ones, which a state file may have brought back.
-
-        Find an earlier release's probations.
-        """
+    def complete(self, isolated_nodes: frozenset[str], ends_s: float) -> None:
+        """Hand drains over to operators, and remove ended ones, which a state file may have brought back."""
         for node in sorted(self._taken_over()):
             self.hand_over(node, ends_s)
         for node in sorted(self._ended(isolated_nodes)):
@@ -490,11 +482,6 @@ class Balancer:
                     "before each reload, as docs/balancers/haproxy.md shows",
                     self._backends.path(node),
                 )
-        if self._former_share is not None:
-            returned = self.servers.keys() & on_probation
-            for name in returned - self._marks.read(returned, ends_s).keys():  # so HAProxy was reloaded since
-                self.weights.recover_former_probation(self.servers[name], self._former_share, ends_s)
-            self._former_share = None
 
     def _are_unchanged(self, nodes: Collection[str], ends_s: float) -> bool:
         """Whether nobody else has changed the backends of these servers since the reading that a batch shares."""

@@ -10,7 +10,6 @@ next write.
 """
 
 import re
-import time
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import replace
 from functools import lru_cache
@@ -21,7 +20,7 @@ from controller.balancers.haproxy.runtime_api import StatsSocket
 from controller.balancers.haproxy.servers import Server
 from controller.balancers.haproxy.variables import SavedNotes, ServerVariables
 from controller.balancers.kind import BalancerRefusedError, Mark, Weight, WeightNote
-from controller.balancers.plan import PROBATION, PROBATION_S
+from controller.balancers.plan import PROBATION
 
 WEIGHT_MAX = 256
 WEIGHTS_SAVED = 10  # of each server, to recognise them in an old state file
@@ -113,12 +112,6 @@ class ServerWeights:
             if name in self._with_former_probation:
                 self._former_probations.write(name, "", deadline)
                 self._with_former_probation.remove(name)
-
-    def recover_former_probation(self, server: Server, share: float, deadline: float) -> None:
-        """Note a server's probation again, if an earlier release began it and a reload has kept only its weight."""
-        is_lowered = 0 < server.weight == round(share * server.configured) < server.configured
-        if is_lowered and not self._saved.get(self._path(server.name)):
-            self._former_probations.write(server.name, f"{server.weight}/{time.time() + PROBATION_S:.0f}", deadline)
 
     def _earlier_weights(self, name: str) -> list[str]:
         """The latest weights that IACE has given a server, the oldest first."""

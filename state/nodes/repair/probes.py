@@ -36,7 +36,7 @@ def wanted_probes(
         if node not in addresses or node not in view.topology.index or len(probes) >= PROBED_MAX:
             continue
         policy = policy_of(policies, view, node)
-        may_repair = policy.repair is not None and (policy.repair.mode != Mode.OBSERVE or node in repairs)
+        may_repair = policy.repair is not None and (Mode(policy.repair.mode) != Mode.OBSERVE or node in repairs)
         if not may_repair and not _may_end_sessions(view, node, policy):
             continue
         is_peer = view.active & view.group_of(view.topology.index[node]) & ~looks_bad & ~view.among([node, *repairs])

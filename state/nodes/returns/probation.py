@@ -24,7 +24,7 @@ from state.machine.event import EventKind, Phase
 from state.machine.return_causes import ReturnCause
 from state.nodes import isolation
 from state.nodes.guards import guards
-from state.nodes.isolation import PROBATION_TICKS, TICK_MAX_S, IsolationPolicy, ServicePolicies
+from state.nodes.isolation import TICK_MAX_S, IsolationPolicy, ServicePolicies
 from state.nodes.repair import returns as repair_returns
 
 PROBATIONS_MAX = 2.0  # longest time on partial load, as a multiple of the shortest probation
@@ -46,12 +46,11 @@ class Probation:
         """End the probation of a node that has been `clean` for enough ticks, or give it what it has earned."""
         index = self.view.topology.index[self.node]
         probation = self.view.findings.probation(index)
-        earns_shares = may_act and self.policy.probation_ticks == PROBATION_TICKS  # a set length keeps one share
         cause = self._cause_to_end(clean, may_be_bad=probation is not None and probation.result in _MAY_BE_BAD)
         if cause is not None:
             reason = {} if cause is ReturnCause.PASSED else {"reason": cause.row.text}
             self.draft.record(EventKind.NODE_READMITTED, node=self.node, cause=cause.value, **reason)
-        elif probation is not None and self.view.servers.gets_part(index) and earns_shares:
+        elif probation is not None and self.view.servers.gets_part(index) and may_act:
             share = EARNED_SHARES.get(probation.result, 0.0)
             if share > (self.draft.state.nodes[self.node].earned_share or 0.0):
                 requests = round(probation.requests)
@@ -70,7 +69,7 @@ class Probation:
     def _may_end_early(self) -> bool:
         """Whether ticks are long, and the node has been back for some of them, counts as recovered and has its load."""
         state = self.draft.state
-        if self.tick_s <= TICK_MAX_S or self.policy.probation_ticks != PROBATION_TICKS or self.node in state.wells:
+        if self.tick_s <= TICK_MAX_S or self.node in state.wells:
             return False
         record = state.nodes[self.node]
         index = self.view.topology.index[self.node]

@@ -284,7 +284,7 @@ def test_servers_of_a_balancer_are_joined_with_their_metrics(tmp_path):
         actuator = {"kind": "haproxy", "sockets": [balancer.socket], "backend": "shop"}
         load = {"gauge": 'in_flight{job="shop"}'}
         settings = {"group": ["proxy"], "signals": signals, "load": load, "actuator": actuator}
-        shop = HAProxy([balancer.socket], "shop", 0.1)
+        shop = HAProxy([balancer.socket], "shop")
         plant = stack.enter_context(connected(prometheus, balancer=shop, **settings))
         assert plant.info.capabilities == {Capability.NODES, Capability.ISOLATE}
 

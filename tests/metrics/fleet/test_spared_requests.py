@@ -182,7 +182,7 @@ class Scripted:
         for _ in range(seconds):
             self.second += 1
             points = self.estimate.tick(float(self.second), topology, fleet.servers, findings)
-            self.spared += sum(value for series, value in points.items() if series.endswith(".avoided"))
+            self.spared += sum(value for series, value in points.items() if ".avoided_" in series)
             self.sums.update({series.rpartition(".")[2]: value for series, value in points.items()})
 
 

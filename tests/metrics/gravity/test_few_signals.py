@@ -6,7 +6,7 @@ import numpy as np
 import pytest
 
 from metrics.cluster_assessor import Assessor
-from metrics.gravity.node_comparison import GRAVITY_CRITICAL
+from metrics.gravity.defaults import GRAVITY_CRITICAL
 from metrics.observation import SIGNAL_NAMES, NodeSignals, Observation, Topology
 
 COUNT = 8

@@ -153,7 +153,7 @@ def test_the_search_leaves_alpha_alone(healing):
     assert {values["alpha"] for values in governed.cluster.past_values} == {OWNER_VALUES["alpha"]}
 
 
-@pytest.mark.parametrize(("healing", "urgent_s"), [({}, 0.0), ({"alpha_every_s": 300.0}, 300.0)])
-def test_a_waiting_time_that_the_owner_sets_holds_for_calculated_steps_too(healing, urgent_s):
-    """Otherwise a runaway supply is corrected at once."""
-    assert healing_policy(loader.load(None, {"healing": healing})).urgent_alpha_every_s == urgent_s
+def test_a_setting_at_its_default_changes_nothing():
+    """The policy is the same whether or not `alpha_every_s` is written out."""
+    written_out = loader.load(None, {"healing": {"alpha_every_s": 300.0}})
+    assert healing_policy(written_out) == healing_policy(loader.load(None, {}))

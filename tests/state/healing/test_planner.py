@@ -240,13 +240,13 @@ def test_alpha_changes_seldom():
 RUNAWAY_SUPPLY = {"burned": 0.0, "emission": 20_000.0, "gas_target": 0.935, "supply": GENESIS, "coherence": 0.97}
 
 
-@pytest.mark.parametrize(("every_s", "alphas"), [(0.0, [0.5, 0.1]), (86_400.0, [0.5])])
-def test_a_runaway_supply_gets_steps_at_the_owners_pace_and_keeps_some_emission(every_s, alphas):
+@pytest.mark.parametrize("every_s", [300.0, 86_400.0])
+def test_a_runaway_supply_gets_its_steps_at_once_and_keeps_some_emission(every_s):
     """Nothing is burned, so only α 0 would balance it."""
-    stage = governed(replace(POLICY, preventive=False, urgent_alpha_every_s=every_s), **RUNAWAY_SUPPLY)
+    stage = governed(replace(POLICY, preventive=False, slow_every_s=every_s), **RUNAWAY_SUPPLY)
     stage.unhealthy = ("delta_entropy",)
     stage.tick(250)
-    assert [event.data["to"]["alpha"] for event in stage.of(E.TRIAL_STARTED)] == pytest.approx(alphas)
+    assert [event.data["to"]["alpha"] for event in stage.of(E.TRIAL_STARTED)] == pytest.approx([0.5, 0.1])
 
 
 def test_couplings_have_priority_over_alpha():

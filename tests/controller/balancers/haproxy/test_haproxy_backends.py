@@ -143,7 +143,7 @@ def test_a_drained_server_is_backed_up_while_its_backend_has_a_usable_backup(bal
 @pytest.mark.proof
 def test_reload_adds_and_removes_backends(balancer, web):
     """A new backend is governed from the next tick, and a removed one does not affect the others."""
-    actuator = HAProxy([balancer.socket], ALL, 0.1)
+    actuator = HAProxy([balancer.socket], ALL)
     for name in ("shop/s1", "api/s2"):
         actuator.isolate(name, MARK, DEADLINE_S)
     config = balancer.config.read_text()

@@ -42,7 +42,7 @@ def shop(balancer):
 
 def controller(*balancers):
     """A newly started actuator."""
-    return HAProxy([balancer.socket for balancer in balancers], "shop", 0.1)
+    return HAProxy([balancer.socket for balancer in balancers], "shop")
 
 
 def weight(balancer, name="s1"):
@@ -146,7 +146,7 @@ def test_next_controller_completes_an_interrupted_return(balancer, tmp_path, end
         if ends_probation:
             Reductions(first).restore_on_probation("s1", 0.1, DEADLINE_S)
         with CutRelay(tmp_path / f"c{requests}", balancer.socket, left := [requests]) as relay:
-            interrupted = HAProxy([relay.path], "shop", 0.1)
+            interrupted = HAProxy([relay.path], "shop")
             with suppress(PlantUnavailableError):
                 if ends_probation:
                     interrupted.complete(NO_NODES, DEADLINE_S)
@@ -188,15 +188,12 @@ def test_reload_during_probation(tmp_path, keep_state, survives):
         assert weights(server) == [1, 15, 1], "a configured weight is not IACE's, although IACE had set the same"
 
 
-@pytest.mark.parametrize("is_reloaded", [False, True])
-def test_trial_of_an_earlier_release_is_continued_and_ended(tmp_path, is_reloaded):
-    """Its variable is read; if a reload has kept only its weight, the journal identifies it. Other weights stay."""
+def test_trial_of_an_earlier_release_is_continued_and_ended(tmp_path):
+    """Its variable is read, and other weights stay."""
     with HAProxyServer(tmp_path / "a", {"shop": SERVERS}, keep_state=True) as server:
         for name, value in (("s1", 10), ("s2", 90)):
             note = f"set var proc.iace_weight.shop.{name} str(10/{time.time() + 900:.0f})"
             server.ask(f"experimental-mode on; {note}; set server shop/{name} weight {value}")
-        if is_reloaded:
-            server.reload()
         shop = controller(server)
         assert tick(shop, frozenset({"s1", "s2"})) == S1
         assert "value=<>" in server.ask("get var proc.iace_weight.shop.s1")
