@@ -1,7 +1,5 @@
 """Defines the result of comparing all nodes with their peers by one signal."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import NamedTuple
 
@@ -25,10 +23,8 @@ class Basis(NamedTuple):
     def of_counts(cls, test: Check, counts: ComparedCounts, node: int, unit: Counted, window_s: float) -> Basis:
         """The basis of the node at this index, which has counts in that time as its peers do."""
         bad, total, peers_bad, peers_total = (float(values[node]) for values in counts)
-        measurement, peers = (
-            Measured(bad / total, bad, total),
-            Measured(peers_bad / peers_total, peers_bad, peers_total),
-        )
+        measurement = Measured(bad / total, bad, total)
+        peers = Measured(peers_bad / peers_total, peers_bad, peers_total)
         return cls(test, measurement, peers, unit, window_s)
 
 

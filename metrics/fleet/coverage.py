@@ -68,7 +68,8 @@ def incomparable(fleet: Fleet, topology: Topology) -> Bools:
 
     No evidence is missing there. Where there is only one service, it is expected to be comparable.
     """
-    service_of, services = topology.service_of, len(topology.services)
+    service_of = topology.service_of
+    services = len(topology.services)
     is_busy = fleet.servers.serving & ~_has_few_requests(fleet)
     has_peers = np.bincount(service_of, minlength=services) > 1
     return np.asarray(~(has_peers & (np.bincount(service_of, is_busy, services) > 0))[service_of] & (services > 1))
@@ -97,7 +98,8 @@ def passed_over(fleet: Fleet, topology: Topology, has_evidence: Bools) -> Bools:
     if counts is None or not fleet.servers.chosen_by_times or fleet.counts.missing:
         return np.zeros(len(has_evidence), np.bool_)
     is_chosen = np.array([node in fleet.servers.chosen_by_times for node in topology.nodes], np.bool_)
-    active, service_of = fleet.servers.active(), topology.service_of
+    active = fleet.servers.active()
+    service_of = topology.service_of
     is_compared = np.bincount(service_of, active & has_evidence)[service_of] >= COMPARED_MIN
     return np.asarray(is_chosen & active & ~has_evidence & (counts.of[0] == 0.0) & is_compared)
 

@@ -55,7 +55,9 @@ class EjectedServers:
             return {}
         latest = _with_peers(activity.counts[Count.ERRORS], activity.counts[Count.ENDED], group)
         before = _with_peers(errors.bad[errors.middle], errors.of[errors.middle], group)
-        required, errors_min, suspects = limit_nats(group_sizes(group)), np.broadcast_to(bad_min, len(group)), {}
+        required = limit_nats(group_sizes(group))
+        errors_min = np.broadcast_to(bad_min, len(group))
+        suspects = {}
         for index, node in enumerate(activity.servers):
             if (series := self._series.get(node)) is None:
                 if node in ejected:

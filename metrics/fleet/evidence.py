@@ -19,8 +19,6 @@ Windows know no routes and no past. So a source limits their excess by `RequestC
 that the detector has proven. `bad` and `of` of a node must come from the same scrape.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 import numpy as np
@@ -36,7 +34,7 @@ from metrics.small_arrays import has_any
 
 CHANCE_DEVIATIONS = 2.0  # standard deviations by which a reference node's bad requests may exceed the tolerated ones
 LONGER_MAX = 2.0  # cap of a longer window's excess, in multiples of the effect in the next shorter one
-NEGLIGIBLE = 0.1  # excess too small to check whether it lasts, or to keep when a longer window shows less
+EXCESS_MIN = 0.1  # excess too small to check whether it lasts, or to keep when a longer window shows less
 
 
 def compare_counts(
@@ -114,17 +112,18 @@ def _compare_windows(
     has_evidence = eligible & (evidence_s >= np.array(counts.windows_s)[:, None]) & valid_counts(counts).has_requests
     usable, windows = _with_peers(counts, group, np.logical_and.accumulate(has_evidence))
     by_window = np.minimum(_excess(windows, group, counts.worse_by), windows.bad / bad_min)
-    shares, peers_shares = windows.bad / windows.total, windows.peers_bad / windows.peers_total
+    shares = windows.bad / windows.total
+    peers_shares = windows.peers_bad / windows.peers_total
     longer_max = LONGER_MAX * ((shares - peers_shares) / counts.worse_by)
 
     excess = np.where(usable[0], by_window[0], np.nan)
     decisive = np.zeros(len(group), np.intp)  # the index of the window that each node's result is from
     for number in range(1, len(counts.windows_s)):
-        so_far = np.fmax(excess, NEGLIGIBLE)
+        so_far = np.fmax(excess, EXCESS_MIN)
         limit = np.maximum(longer_max[number - 1], so_far)
         in_window = np.minimum(by_window[number], limit)
         # For a healthy node the longest window is reported, because it has the most requests.
-        decides = usable[number] & ~((in_window < excess) & (excess > NEGLIGIBLE))
+        decides = usable[number] & ~((in_window < excess) & (excess > EXCESS_MIN))
         np.copyto(excess, in_window, where=decides)
         decisive[decides] = number
     nodes = np.arange(len(group))
@@ -153,7 +152,8 @@ def _with_peers(counts: RequestCounts, group: Indices, usable: Bools) -> tuple[B
         best = best_quarter(np.where(usable[number], bad[number] / total[number], np.nan), group)[group]
         tolerated = (best + counts.worse_by) * total[number]
         is_reference[number] = bad[number] <= tolerated + CHANCE_DEVIATIONS * np.sqrt(tolerated) + 1.0
-    peers_bad, peers_total = sum_of_others(bad * is_reference, cell), sum_of_others(total * is_reference, cell)
+    peers_bad = sum_of_others(bad * is_reference, cell)
+    peers_total = sum_of_others(total * is_reference, cell)
     if has_any(without_reference := usable & (peers_total == 0.0)):
         for peer_values, values in ((peers_bad, bad), (peers_total, total)):
             peer_values[without_reference] = sum_of_others(values, cell)[without_reference]
@@ -169,7 +169,8 @@ def _excess(windows: ComparedCounts, group: Indices, worse_by: PerNode) -> Float
     excess = np.zeros(windows.bad.shape)
     if has_any(windows.bad):
         bad, total, peers_bad, peers_total = windows
-        peers_bad, peers_total = peers_bad + 1.0, peers_total + 2.0
+        peers_bad = peers_bad + 1.0
+        peers_total = peers_total + 2.0
         effect = (bad / total - peers_bad / peers_total) / worse_by
         at = np.flatnonzero(effect > 0.0)
         nats = nats_between(bad.take(at), total.take(at), peers_bad.take(at), peers_total.take(at))

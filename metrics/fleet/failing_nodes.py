@@ -10,11 +10,11 @@ from metrics.kpi import ERROR_RATIO
 from metrics.observation import Fleet
 from metrics.small_arrays import has_any
 
-MOST = 0.5  # share of failed requests above which a node is never called healthy
+FAILED_SHARE_MAX = 0.5  # share of failed requests above which a node is never called healthy
 
 
 @lru_cache(maxsize=2)
-def failing_nodes(fleet: Fleet, share_min: float = MOST) -> Mapping[int, float]:
+def failing_nodes(fleet: Fleet, share_min: float = FAILED_SHARE_MAX) -> Mapping[int, float]:
     """The serving nodes with more than this share of failed requests, by index, each with its share.
 
     The shortest window decides, and the middle one for a node with too few requests in that.
@@ -26,7 +26,8 @@ def failing_nodes(fleet: Fleet, share_min: float = MOST) -> Mapping[int, float]:
             continue
         (latest_bad, latest), (bad, total) = served(fleet, counts, 0), served(fleet, counts)
         is_enough = latest * share_min >= fleet.counts.bad_min
-        bad, total = np.where(is_enough, latest_bad, bad), np.where(is_enough, latest, total)
+        bad = np.where(is_enough, latest_bad, bad)
+        total = np.where(is_enough, latest, total)
         is_recent = fleet.counts.evidence_s >= np.where(is_enough, counts.windows_s[0], counts.windows_s[counts.middle])
         for index in np.flatnonzero(is_recent & (bad >= fleet.counts.bad_min) & (bad > share_min * total)).tolist():
             shares[index] = max(shares.get(index, 0.0), float(bad[index] / total[index]))

@@ -41,7 +41,8 @@ def compare_gauge(gauge: GaugeValues, group: Indices, eligible: Bools, busy: Boo
         own_values[is_lasting], medians[is_lasting] = lasting_excess.own[is_lasting], lasting_excess.peers[is_lasting]
 
     def basis(node: int) -> Basis:
-        measurement, peers = Measured(float(own_values[node])), Measured(float(medians[node]))
+        measurement = Measured(float(own_values[node]))
+        peers = Measured(float(medians[node]))
         if lasting_excess is not None and is_lasting[node]:
             return Basis(Check.SEQUENTIAL, measurement, peers, window_s=float(lasting_excess.age_s[node]))
         return Basis(Check.GAUGE, measurement, peers)

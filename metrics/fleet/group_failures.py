@@ -1,42 +1,38 @@
 """Finds groups that fail as a whole, which a comparison of their nodes with each other cannot show.
 
-A group fails if most of its nodes look bad compared with the best, if most fail their health checks, or if even its
-better half serves clearly worse than the group usually does. Until its usual share of bad requests is known, the
-limit is half of all requests, or fewer errors if another zone of the service has far fewer. An excess of 1 is
-critical.
+Three tests each give a group an *excess*, of which 1 is critical. The largest one counts.
 
-The usual share follows changes within an hour. A failure becomes normal only after it has lasted that long.
+| test | statistic |
+|---|---|
+| most nodes are outliers | the median excess of the nodes |
+| most nodes fail their health checks | twice the share that fail |
+| the group is worse than its baseline | a binomial likelihood-ratio test, with a minimum effect (`model.py`) |
 
-Two such faults of a service get a name, by the errors of the middle window. In an *outage*, most servers fail. In a
-*failing release*, most of the servers that were started last fail, clearly more often than the older ones. A single
-failing server is neither, unless its service has no other.
+The last test pools the better half of the nodes, so that a few bad ones do not count. The *baseline* is the group's
+usual share of bad requests, an exponentially weighted moving average. It pauses during a failure, so a failure becomes
+normal only after `BASELINE_S`.
 """
 
 from collections.abc import Callable
-from functools import partial
-from typing import NamedTuple
+from typing import NamedTuple, Self
 
 import numpy as np
 
-from metrics.figures import SharedFault
-from metrics.fleet.account import Accounts
-from metrics.fleet.coverage import served, valid_counts
+from metrics.fleet.coverage import valid_counts
 from metrics.fleet.model import limit_nats, nats_against
 from metrics.fleet.service_times import calm_ms_of, known_ms, mean_times
 from metrics.fleet.statistics import TINY, group_limits, group_quantile
-from metrics.kpi import ERROR_RATIO, SLOW_RATIO
 from metrics.number_text import percent, response_time_text
-from metrics.observation import Fleet, Floats, Indices, RequestCounts, Topology, in_both
+from metrics.observation import Bools, Fleet, Floats, Indices, RequestCounts, Topology, in_both
 from metrics.small_arrays import clipped, has_any
 
-USUAL_S = 3600.0  # time constant of a group's usual share, and how long a failure lasts before it counts as usual
-KNOWN_AFTER_S = 600.0  # of evidence before its usual share counts
-UNUSUAL = 0.5  # share of bad requests that is critical before the usual share is known
-OTHER_ZONE_TIMES, OTHER_ZONE_MORE = 4.0, 0.1  # the same for errors: so many times those of the best zone, plus this
+BASELINE_S = 3600.0  # the time constant of the baseline
+BASELINE_MIN_S = 600.0  # of data, before the baseline counts
+# Without a baseline, this share of bad requests is critical. For errors, a lower one is if another zone has far fewer.
+CRITICAL_SHARE_DEFAULT = 0.5
+ZONE_RATIO = 4.0  # times the share of the best zone
+ZONE_MARGIN = 0.1  # added to that
 EXCESS_MAX = 10.0
-NEW_S = 3600.0  # a server that was started more recently belongs to the latest release
-SERVERS_MIN = 2
-MOST = 0.75  # share of the servers that must fail
 
 
 class GroupFigures(NamedTuple):
@@ -47,12 +43,48 @@ class GroupFigures(NamedTuple):
     signal: Callable[[int], str] = lambda _group: ""  # by which it is worse than usual; "" if that is not the measure
 
 
-class _Past(NamedTuple):
-    """What is known of the past of each group by one signal, float64[M] each."""
+class _Baseline(NamedTuple):
+    """The usual share of bad requests of each group by one signal, float64[M] each."""
 
-    usual_share: Floats  # of bad requests
-    known_s: Floats  # for how long that was learned; negative before the first request
+    share: Floats
+    learned_s: Floats  # the data behind it; negative before the first request
     failing_s: Floats  # for how long the group has been failing
+
+    @classmethod
+    def empty(cls, groups: int) -> Self:
+        """The baseline of groups without a past."""
+        return cls(share=np.zeros(groups), learned_s=np.full(groups, -1.0), failing_s=np.zeros(groups))
+
+    @property
+    def is_known(self) -> Bools:
+        """Where it rests on enough data."""
+        return self.learned_s >= BASELINE_MIN_S
+
+    def updated(self, sample: _Sample, is_failing: Bools, passed_s: float) -> _Baseline:
+        """Return the baseline after a sample. It is a plain mean until it has `BASELINE_S` of data."""
+        has_data = sample.nodes > 0
+        failing_s = self.failing_s
+        is_learning = has_data
+        if sample.has_bad or has_any(failing_s):
+            failing_s = np.where(has_data, np.where(is_failing, failing_s + passed_s, 0.0), failing_s)
+            is_learning = has_data & ~(is_failing & (failing_s < BASELINE_S))
+        learned_s = np.where(has_data, np.maximum(self.learned_s, 0.0), self.learned_s) + passed_s * is_learning
+        share = self.share
+        if sample.has_bad or has_any(share):
+            memory_s = np.maximum(np.minimum(learned_s, BASELINE_S), max(passed_s, 1e-9))
+            share = share + passed_s / memory_s * is_learning * (sample.share - share)
+        return _Baseline(share, learned_s, failing_s)
+
+
+class _Sample(NamedTuple):
+    """The requests of the better half of each group in the middle window. Arrays have an entry for each group."""
+
+    is_counted: Bools  # bool[N], the nodes that are in service and have requests
+    nodes: Indices  # the number of these
+    has_bad: bool  # whether any of them has a bad request; otherwise the arrays below are 0
+    bad: Floats
+    total: Floats
+    share: Floats
 
 
 class GroupFailures:
@@ -60,158 +92,106 @@ class GroupFailures:
 
     def __init__(self) -> None:
         self._groups: tuple[str, ...] = ()
-        self._pasts: dict[str, _Past] = {}  # by signal
+        self._baselines: dict[str, _Baseline] = {}  # by signal
         self._at_s: float | None = None
 
     def update(self, fleet: Fleet, topology: Topology, node_excess: Floats, at_s: float) -> GroupFigures:
         """Judge every group at plant time `at_s` by its worst measure; `node_excess` is float64[N]."""
         passed_s = 0.0 if self._at_s is None else max(0.0, at_s - self._at_s)
-        self._pasts = {counts.name: self._past_of(counts.name, topology) for counts in fleet.counts.requests}
-        self._at_s, self._groups = at_s, topology.clusters
-        measures = [_compare_nodes(node_excess, topology), _check_health(fleet, topology)]
-        measures += [self._compare_with_past(counts, fleet, topology, passed_s) for counts in fleet.counts.requests]
-        excess = np.array([measure.excess for measure in measures])
+        signals = fleet.counts.requests
+        self._baselines = {counts.name: self._baseline_of(counts.name, topology) for counts in signals}
+        self._at_s = at_s
+        self._groups = topology.clusters
+        tests = [_compare_nodes(node_excess, topology), _check_health(fleet, topology)]
+        tests += [self._compare_with_baseline(counts, fleet, topology, passed_s) for counts in signals]
+        excess = np.array([test.excess for test in tests])
         worst = excess.argmax(axis=0)
         return GroupFigures(
             excess.max(axis=0),
-            text=lambda group: measures[worst[group]].text(group),
-            signal=lambda group: measures[worst[group]].signal(group),
+            text=lambda group: tests[worst[group]].text(group),
+            signal=lambda group: tests[worst[group]].signal(group),
         )
 
-    def _past_of(self, signal: str, topology: Topology) -> _Past:
-        """The past of the groups of this topology; new groups have none."""
-        previous, groups = self._pasts.get(signal), len(topology.clusters)
+    def _baseline_of(self, signal: str, topology: Topology) -> _Baseline:
+        """The baseline of the groups of this topology; new groups have none."""
+        previous = self._baselines.get(signal)
         if previous is not None and self._groups == topology.clusters:
             return previous
-        past = _Past(usual_share=np.zeros(groups), known_s=np.full(groups, -1.0), failing_s=np.zeros(groups))
+        baseline = _Baseline.empty(len(topology.clusters))
         if previous is not None:
             source, target = in_both(self._groups, topology.clusters)
-            for values, previous_values in zip(past, previous, strict=True):
+            for values, previous_values in zip(baseline, previous, strict=True):
                 values[target] = previous_values[source]
-        return past
+        return baseline
 
-    def _compare_with_past(
+    def _compare_with_baseline(
         self, counts: RequestCounts, fleet: Fleet, topology: Topology, passed_s: float
     ) -> GroupFigures:
-        """Compare the better half of each group with its usual share, so that a few bad nodes do not count.
-
-        The excess is limited by the evidence as for single nodes. A group that has just begun to fail teaches nothing.
-        """
-        valid = valid_counts(counts)
-        eligible = fleet.servers.active() & valid.has_requests[counts.middle]
-        bad = valid.bad[counts.middle][eligible]
-        groups, group = len(topology.clusters), topology.cluster_of[eligible].astype(np.intp)
-        sizes = np.bincount(group, minlength=groups)
-        has_data = sizes > 0
-        share = np.zeros(groups)
-        if has_bad := has_any(bad):
-            total = valid.total[counts.middle][eligible]
-            better = _better_half(bad / total, group, sizes)
-            bad, total = (np.bincount(group[better], values[better], groups) for values in (bad, total))
-            total = np.maximum(total, TINY)
-            share = bad / total
-
-        usual_share, known_s, failing_s = self._pasts[counts.name]
-        is_known = known_s >= KNOWN_AFTER_S
-        usual, excess = np.where(is_known, usual_share, 0.0), np.zeros(groups)
-        if has_bad and has_any(share > usual):
-            worse_by, bad_min = (
-                group_limits(limit, topology.cluster_of) for limit in (counts.worse_by, fleet.counts.bad_min)
-            )
-            unusual = np.full(groups, UNUSUAL)
-            if fleet.counts.wider is not None and not counts.warms_up:  # a distant zone may be slower by design
-                wider_group = fleet.counts.wider[eligible]
-                best = group_quantile(((bad + 1.0) / (total + 2.0))[group], wider_group, 0.0)
-                unusual[group] = np.minimum(UNUSUAL, OTHER_ZONE_TIMES * best[wider_group] + OTHER_ZONE_MORE)
-            nats = nats_against(np.asarray(bad, np.float64), total, np.maximum(usual, 1.0 / (total + 2.0)))
-            known_count = sum(np.count_nonzero(past.known_s >= 0.0) for past in self._pasts.values())
-            chance = limit_nats(max(known_count, np.count_nonzero(has_data), 1))
-            limits = (share - usual) / np.where(is_known, worse_by, unusual), nats / chance, bad / bad_min
-            excess = clipped(np.minimum.reduce(limits), 0.0, EXCESS_MAX)
-
-        learning = has_data
-        if has_bad or has_any(failing_s):
-            failing_s = np.where(has_data, np.where(excess > 1.0, failing_s + passed_s, 0.0), failing_s)
-            learning = has_data & ~((excess > 1.0) & (failing_s < USUAL_S))
-        known_s = np.where(has_data, np.maximum(known_s, 0.0), known_s) + passed_s * learning
-        learned = usual_share
-        if has_bad or has_any(usual_share):
-            weight = np.minimum(1.0, passed_s / np.maximum(np.minimum(known_s, USUAL_S), max(passed_s, 1e-9)))
-            learned = usual_share + weight * learning * (share - usual_share)
-        self._pasts[counts.name] = _Past(learned, known_s, failing_s)
+        """Test each group against its baseline, and then update that."""
+        sample = _sample(counts, fleet, topology)
+        baseline = self._baselines[counts.name]
+        excess = self._excess(sample, counts, fleet, topology)
+        self._baselines[counts.name] = baseline.updated(sample, excess > 1.0, passed_s)
 
         def text(group: int) -> str:
             service = topology.services[topology.service_of[np.argmax(topology.cluster_of == group)]]
-            extent = " on more than half of its servers" if sizes[group] > 1 else ""
+            extent = " on more than half of its servers" if sample.nodes[group] > 1 else ""
             if not counts.counts_requests:
-                time_ms = mean_times(fleet.counts, topology.cluster_of.astype(np.intp), groups).time_ms[group]
-                times = response_time_text(known_ms(time_ms), calm_ms_of(fleet.counts, service))
+                times_ms = mean_times(fleet.counts, topology.cluster_of.astype(np.intp), len(excess)).time_ms
+                times = response_time_text(known_ms(times_ms[group]), calm_ms_of(fleet.counts, service))
                 return f"{counts.name}: {times or f'responses are {counts.meaning}{extent}'}"
-            share_text = f"{percent(share[group])} of requests {counts.meaning_in(service)}"
-            usually = f", usually {percent(usual_share[group])}" if is_known[group] else ""
+            share_text = f"{percent(sample.share[group])} of requests {counts.meaning_in(service)}"
+            usually = f", usually {percent(baseline.share[group])}" if baseline.is_known[group] else ""
             return f"{counts.name}: {share_text}{extent}{usually}"
 
         return GroupFigures(excess, text, lambda _group: counts.name)
 
-
-def failing_releases(fleet: Fleet, topology: Topology) -> list[SharedFault]:
-    """The latest release of each service whose servers fail; a service without older servers has none."""
-    if fleet.counts.up_s is None:
-        return []
-    faults: dict[int, SharedFault] = {}
-    by_service = partial(np.bincount, topology.service_of, minlength=len(topology.services))
-    for counts in fleet.counts.requests:
-        if counts.warms_up:
-            continue  # new servers are slow for a while
-        bad, total = served(fleet, counts)
-        new = (total > 0.0) & (fleet.counts.up_s < NEW_S)
-        if not has_any(bad[new]):
-            continue
-        older = (total > 0.0) & (fleet.counts.up_s >= NEW_S)
-        with np.errstate(invalid="ignore", divide="ignore"):
-            share, usual = (by_service(bad * nodes) / by_service(total * nodes) for nodes in (new, older))
-            worse = new & (bad / total - usual[topology.service_of] > counts.worse_by)
-        count = by_service(new)
-        failing = (
-            (count >= SERVERS_MIN)
-            & (by_service(older) > 0)
-            & (by_service(bad * new) >= group_limits(fleet.counts.bad_min, topology.service_of))
-            & (by_service(worse) >= MOST * count)
-        )
-        for service in np.flatnonzero(failing).tolist():
-            age_s = float(fleet.counts.up_s[new & (topology.service_of == service)].max())
-            figures = int(count[service]), float(share[service]), counts.meaning, age_s, float(usual[service])
-            faults.setdefault(service, SharedFault(*figures, service=topology.services[service]))
-    return [faults[service] for service in sorted(faults)]
+    def _excess(self, sample: _Sample, counts: RequestCounts, fleet: Fleet, topology: Topology) -> Floats:
+        """The least of the effect, the evidence and the number of bad requests, each as a multiple of its limit."""
+        baseline = self._baselines[counts.name]
+        is_known = baseline.is_known
+        expected = np.where(is_known, baseline.share, 0.0)
+        if not (sample.has_bad and has_any(sample.share > expected)):
+            return np.zeros(len(expected))
+        worse_by = group_limits(counts.worse_by, topology.cluster_of)
+        tolerated = np.where(is_known, worse_by, _critical_share(sample, counts, fleet, topology))
+        effect = (sample.share - expected) / tolerated
+        null_share = np.maximum(expected, 1.0 / (sample.total + 2.0))  # Laplace's rule, since 0 would prove anything
+        tests = sum(np.count_nonzero(other.learned_s >= 0.0) for other in self._baselines.values())
+        nats_min = limit_nats(max(tests, np.count_nonzero(sample.nodes), 1))
+        evidence = nats_against(sample.bad, sample.total, null_share) / nats_min
+        number = sample.bad / group_limits(fleet.counts.bad_min, topology.cluster_of)
+        return clipped(np.minimum.reduce([effect, evidence, number]), 0.0, EXCESS_MAX)
 
 
-def outages(fleet: Fleet, topology: Topology, share_max: float, accounts: Accounts | None = None) -> list[SharedFault]:
-    """The servers of each service in which most servers fail more than this share of their requests.
+def _sample(counts: RequestCounts, fleet: Fleet, topology: Topology) -> _Sample:
+    valid = valid_counts(counts)
+    is_counted = fleet.servers.active() & valid.has_requests[counts.middle]
+    groups = len(topology.clusters)
+    group_of = topology.cluster_of[is_counted].astype(np.intp)
+    nodes = np.bincount(group_of, minlength=groups)
+    node_bad = valid.bad[counts.middle][is_counted]
+    if not has_any(node_bad):
+        zeros = np.zeros(groups)
+        return _Sample(is_counted, nodes, has_bad=False, bad=zeros, total=zeros, share=zeros)
+    node_total = valid.total[counts.middle][is_counted]
+    better = _better_half(node_bad / node_total, group_of, nodes)
+    bad = np.bincount(group_of[better], node_bad[better], groups).astype(np.float64)
+    total = np.maximum(np.bincount(group_of[better], node_total[better], groups), TINY)
+    return _Sample(is_counted, nodes, has_bad=True, bad=bad, total=total, share=bad / total)
 
-    The reported share of failures is that of the service's account, which counts a retried request once.
-    """
-    faults: dict[int, SharedFault] = {}
-    by_service = partial(np.bincount, topology.service_of, minlength=len(topology.services))
-    for counts in fleet.counts.requests:
-        if counts.warms_up:
-            continue
-        bad, total = served(fleet, counts)
-        is_failing = bad > share_max * total
-        if not has_any(is_failing):
-            continue
-        count, failing, failed = (by_service(values) for values in (total > 0.0, is_failing, bad))
-        servers_min = np.clip(by_service(), 1, SERVERS_MIN)  # the only one may fail as well
-        is_outage = (count >= servers_min) & (failed >= group_limits(fleet.counts.bad_min, topology.service_of))
-        for service in np.flatnonzero(is_outage & (failing >= MOST * count)).tolist():
-            share = float(failed[service] / by_service(total)[service])
-            account = accounts.of_service(service) if accounts and counts.kpi == ERROR_RATIO else None
-            if account is not None and account.sees_users and account.requests:
-                share = account.share
-            figures = int(failing[service]), share, counts.meaning
-            name = topology.services[service]
-            fault = SharedFault(*figures, service=name, busy=int(count[service]), is_slow=counts.kpi == SLOW_RATIO)
-            faults.setdefault(service, fault)
-    return [faults[service] for service in sorted(faults)]
+
+def _critical_share(sample: _Sample, counts: RequestCounts, fleet: Fleet, topology: Topology) -> Floats:
+    """The share of bad requests that is critical for each group while it has no baseline."""
+    critical = np.full(len(sample.share), CRITICAL_SHARE_DEFAULT)
+    if fleet.counts.wider is None or counts.warms_up:  # a distant zone may be slower by design
+        return critical
+    zone_of = topology.cluster_of[sample.is_counted]
+    service_of = fleet.counts.wider[sample.is_counted]
+    smoothed = (sample.bad + 1.0) / (sample.total + 2.0)
+    best = group_quantile(smoothed[zone_of], service_of, 0.0)
+    critical[zone_of] = np.minimum(CRITICAL_SHARE_DEFAULT, ZONE_RATIO * best[service_of] + ZONE_MARGIN)
+    return critical
 
 
 def _better_half(shares: Floats, group: Indices, sizes: Indices) -> Indices:
@@ -222,9 +202,11 @@ def _better_half(shares: Floats, group: Indices, sizes: Indices) -> Indices:
 
 
 def _compare_nodes(node_excess: Floats, topology: Topology) -> GroupFigures:
-    """How bad the least bad node of the worse majority of each group is; a single node is no majority."""
-    group, groups = topology.cluster_of, len(topology.clusters)
-    sizes, bad = (np.bincount(group[nodes], minlength=groups) for nodes in (~np.isnan(node_excess), node_excess > 1.0))
+    """The median excess of each group's nodes. A single node is no majority, so its group gets 0."""
+    group = topology.cluster_of
+    groups = len(topology.clusters)
+    sizes = np.bincount(group[~np.isnan(node_excess)], minlength=groups)
+    bad = np.bincount(group[node_excess > 1.0], minlength=groups)
     excess = np.zeros(groups)
     if has_any(node_excess > 0.0):
         median = group_quantile(node_excess, group, 0.5)[group]
@@ -235,9 +217,8 @@ def _compare_nodes(node_excess: Floats, topology: Topology) -> GroupFigures:
 def _check_health(fleet: Fleet, topology: Topology) -> GroupFigures:
     """The share of admitted nodes that fail their health checks; half of them is critical."""
     admitted = fleet.servers.admitted & ~fleet.servers.held
-    count, down = (
-        np.bincount(topology.cluster_of[nodes], minlength=len(topology.clusters))
-        for nodes in (admitted, admitted & ~fleet.servers.serving)
-    )
+    groups = len(topology.clusters)
+    count = np.bincount(topology.cluster_of[admitted], minlength=groups)
+    down = np.bincount(topology.cluster_of[admitted & ~fleet.servers.serving], minlength=groups)
     excess = 2.0 * down / np.maximum(count, 1)
     return GroupFigures(excess, lambda group: f"{down[group]} of {count[group]} servers fail their health checks")

@@ -60,7 +60,8 @@ class Histograms(NamedTuple):
         """
         bucket = np.arange(len(duration)), np.count_nonzero(self.low < duration[:, None], axis=1) - 1
         above = (self.requests * (self.low >= duration[:, None])).sum(axis=1)
-        low, high = self.low[bucket] + TINY, self.high[bucket] + 2.0 * TINY
+        low = self.low[bucket] + TINY
+        high = self.high[bucket] + 2.0 * TINY
         part = np.nan_to_num(np.log(duration / low) / np.log(high / low), nan=1.0).clip(0.0, 1.0)
         return np.asarray((above + self.requests[bucket]) ** (1.0 - part) * above**part)
 
@@ -99,7 +100,8 @@ def _with_buckets_of_peers(upto: Floats, group: Indices) -> Floats:
     cell = group[:, None] * upto.shape[1] + np.arange(upto.shape[1])
     above = 1.0 - upto / np.where(upto[:, -1:] > 0.0, upto[:, -1:], np.nan)
     usual = 1.0 - group_quantile(above.ravel(), cell.ravel(), 0.5)[cell]
-    is_known, usual = np.isfinite(usual), np.fmax.accumulate(usual, axis=1)
+    is_known = np.isfinite(usual)
+    usual = np.fmax.accumulate(usual, axis=1)
     known_buckets = np.where(np.isnan(upto), np.nan, [upto, usual])
     low, usual_low = np.nan_to_num(np.fmax.accumulate(known_buckets, axis=-1))
     high, usual_high = np.fmin.accumulate(known_buckets[..., ::-1], axis=-1)[..., ::-1]

@@ -3,8 +3,6 @@
 `PeerFindings` keeps the arrays and forms the finding of one server on demand, so thousands cost nothing until then.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
@@ -22,9 +20,10 @@ from metrics.fleet.account import Accounts
 from metrics.fleet.comparison import SignalComparison
 from metrics.fleet.detector.signals import response_times
 from metrics.fleet.failing_nodes import failing_nodes
-from metrics.fleet.group_failures import GroupFigures, failing_releases, outages
+from metrics.fleet.group_failures import GroupFigures
 from metrics.fleet.server_load import stated_times_ms, times_beside_peers
 from metrics.fleet.service_totals import ServiceTotals
+from metrics.fleet.shared_faults import failing_releases, outages
 from metrics.kpi import ERROR_RATIO, SLOW_RATIO
 from metrics.number_text import percent
 from metrics.observation import (
@@ -113,8 +112,10 @@ class PeerFindings(Findings):
             is_warming_up = code is Unjudged.STARTING and bool(self._warm_up(node))
             excuse = Excuse.WARMING_UP if is_warming_up else None
             return Finding(verdict=Verdict.NO_DATA, no_data=code, excuse=excuse, text=text)
-        signal, looks_bad = self._worst_signal(node), self.score[node] > self.limit(critical)
-        basis, excused = self.nodes.comparisons[signal].basis(node), self.fleet.excuses.get(self.topology.nodes[node])
+        signal = self._worst_signal(node)
+        looks_bad = self.score[node] > self.limit(critical)
+        basis = self.nodes.comparisons[signal].basis(node)
+        excused = self.fleet.excuses.get(self.topology.nodes[node])
         return Finding(
             verdict=Verdict.SUSPECT if looks_bad else Verdict.HEALTHY,
             score=self.shown_score(node),
@@ -225,7 +226,8 @@ class PeerFindings(Findings):
 
     def totals(self, service: int = 0) -> dict[str, FleetFigure]:
         """The requests of all nodes of a service together in the middle window, by signal."""
-        all_bad, all_total = self.by_service.bad[service].tolist(), self.by_service.total[service].tolist()
+        all_bad = self.by_service.bad[service].tolist()
+        all_total = self.by_service.total[service].tolist()
         return {
             counts.name: FleetFigure(bad / total, total, counts.windows_s[counts.middle])
             for counts, bad, total in zip(self.counts.requests, all_bad, all_total, strict=True)
@@ -234,7 +236,8 @@ class PeerFindings(Findings):
 
     def shares(self) -> dict[tuple[str, str], float]:
         """The share of bad requests of all nodes together, by KPI and signal."""
-        bad, total = self.by_service.bad.sum(axis=0), self.by_service.total.sum(axis=0)
+        bad = self.by_service.bad.sum(axis=0)
+        total = self.by_service.total.sum(axis=0)
         return {
             (counts.kpi, counts.name): float(bad[signal] / total[signal])
             for signal, counts in enumerate(self.counts.requests)
@@ -294,13 +297,16 @@ class PeerFindings(Findings):
         return int(np.fmax(self.signal_scores[node], -np.inf).argmax())  # `np.nanargmax` takes ten times as long
 
     def _figure(self, node: int, signal: int) -> NodeFigure:
-        name, comparison = self.names[signal], self.nodes.comparisons[signal]
-        node_value, peers = float(comparison.own[node]), float(comparison.peers[node])
+        name = self.names[signal]
+        comparison = self.nodes.comparisons[signal]
+        node_value = float(comparison.own[node])
+        peers = float(comparison.peers[node])
         if signal >= len(self.counts.requests):
             return NodeFigure(
                 name, node_value, peers, share=False, text=f"{_number(node_value)}, peers {_number(peers)}"
             )
-        counts, service = self.counts.requests[signal], self.topology.service_of[node]
+        counts = self.counts.requests[signal]
+        service = self.topology.service_of[node]
         if node in counts.descriptions:
             text = counts.descriptions[node]
         elif counts.response_times is not None:
@@ -314,8 +320,10 @@ class PeerFindings(Findings):
         # A proof counts all requests since its beginning, and the share may have changed meanwhile.
         if counts.kpi == ERROR_RATIO and counts.proven is not None and counts.proven.age_s[node] > counts.windows_s[-1]:
             text += " since its fault began"
-        bad, total = float(self.by_service.bad[service, signal]), float(self.by_service.total[service, signal])
-        everyone, without = bad / total if total else math.nan, float(self.by_service.without[node, signal])
+        bad = float(self.by_service.bad[service, signal])
+        total = float(self.by_service.total[service, signal])
+        everyone = bad / total if total else math.nan
+        without = float(self.by_service.without[node, signal])
         is_clear = everyone - without >= CLEAR_EFFECT and counts.counts_requests
         effect = f"{percent(everyone)} of all requests, and {percent(without)} without it" if is_clear else ""
         return NodeFigure(
@@ -339,7 +347,9 @@ class PeerFindings(Findings):
         return f"response time {own_ms:.0f} ms" if math.isnan(peers_ms) else response_times(own_ms, peers_ms)
 
     def _why_unknown(self, node: int) -> tuple[Unjudged, str]:
-        name, servers, counts = self.topology.nodes[node], self.fleet.servers, self.counts
+        name = self.topology.nodes[node]
+        servers = self.fleet.servers
+        counts = self.counts
         if note := servers.notes.get(name):
             return Unjudged.LEAVING if servers.serving[node] else Unjudged.OUT, note.text
         is_active = servers.admitted[node] and servers.serving[node] and not servers.held[node]
@@ -347,10 +357,8 @@ class PeerFindings(Findings):
             return Unjudged.NO_ANSWERS if lacks.may_hang else Unjudged.NO_DATA, lacks.text
         has_requests, is_starved, sizes = _coverage_of(self.fleet, self.topology)
         evidence_s = float(counts.evidence_s[node])
-        is_young, is_alone = (
-            evidence_s < coverage.evidence_min_s(self.fleet),
-            sizes[self.topology.service_of[node]] == 1,
-        )
+        is_young = evidence_s < coverage.evidence_min_s(self.fleet)
+        is_alone = sizes[self.topology.service_of[node]] == 1
         reasons = (
             (servers.held[node], Unjudged.OUT, "drained, not by IACE"),
             (not servers.admitted[node], Unjudged.OUT, "drained"),

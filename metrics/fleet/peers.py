@@ -18,7 +18,7 @@ from metrics.fleet import coverage
 from metrics.fleet.account import Accounts
 from metrics.fleet.comparison import SignalComparison
 from metrics.fleet.detector.warm_ups import is_younger
-from metrics.fleet.evidence import NEGLIGIBLE, compare_counts, proven_excess
+from metrics.fleet.evidence import EXCESS_MIN, compare_counts, proven_excess
 from metrics.fleet.gauges import compare_gauge
 from metrics.fleet.group_failures import GroupFailures
 from metrics.fleet.peer_findings import ComparedNodes, PeerFindings
@@ -199,10 +199,10 @@ def _compare_signal(signal: RequestCounts, counts: Counts, group: Indices, eligi
     result = compare_counts(signal, group, eligible, evidence_s, bad_min=bad_min)
     if not signal.warms_up or counts.up_s is None:
         return result
-    if not has_any(result.excess > NEGLIGIBLE):
+    if not has_any(result.excess > EXCESS_MIN):
         return result
     warm_s = np.minimum(evidence_s, counts.up_s - counts.warm_up_s)
-    doubted = (warm_s < signal.windows_s[-1]) & (result.excess > NEGLIGIBLE)
+    doubted = (warm_s < signal.windows_s[-1]) & (result.excess > EXCESS_MIN)
     if has_any(doubted):
         # Servers that were started together are equally cold, so they are compared as usual.
         doubted &= is_younger(counts.up_s, group, eligible)

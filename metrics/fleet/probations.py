@@ -1,9 +1,10 @@
 """Judges a server that returns after a drain by the requests that it has had since, however long they take to come.
 
 It was proven bad before. So `bad_min` bad requests of the same kind fail its probation, if its peers had clearly fewer
-in the same time: that needs neither a full window nor a confirmation. Wald's sequential test weighs its good requests.
-A few rule out that it fails often, and about ninety rule out a fault of one request in twenty. A server with little
-traffic needs fewer, but time alone proves nothing. While its balancer has it down, its probation waits.
+in the same time: that needs neither a full window nor a confirmation. Wald's sequential probability ratio test (SPRT)
+weighs its good requests against two faults. A few rule out that it fails often, and about ninety rule out a fault of
+one request in twenty. A server with little traffic needs fewer, but time alone proves nothing. While its balancer has
+it down, its probation waits.
 
 With counters or a log, a server also fails as soon as the detector suspects it of slowness again. Slow
 requests in a histogram must also show in the windows, since only these know routes and cold caches.
@@ -17,8 +18,6 @@ fault of a server that it has not seen fail, and tests for every kind.
 
 Source: docs/isolation.md.
 """
-
-from __future__ import annotations
 
 import math
 from collections import deque
@@ -40,10 +39,10 @@ HEALTH_NATS = math.log(100.0)  # evidence that rules a fault out: one in a hundr
 RARE_SHARE = 0.05  # of the requests: the smallest fault that a probation rules out
 PATIENCE_MIN_S = 15.0  # after which a server without bad requests gets more, if it has given `ANSWERS_MIN`
 ANSWERS_MIN = 3.0
-FULL_PATIENCE = 3.0  # times that time and these answers, after which it gets all of them
+FULL_PATIENCE_FACTOR = 3.0  # times that time and these answers, after which it gets all of them
 REPAIRED_PATIENCE_S = 20.0  # the same for a repaired server, whose fault has probably ended
-MOSTLY_SLOW = 0.5  # share of its seconds with answers, above which a server is still slow
-LONGEST_WINDOWS = 2.0  # after which a probation ends without a result
+SLOW_SECONDS_SHARE_MAX = 0.5  # share of its seconds with answers, above which a server is still slow
+DURATION_MAX_WINDOWS = 2.0  # after which a probation ends without a result
 _KINDS = (ERROR_RATIO, SLOW_RATIO)
 
 
@@ -59,16 +58,15 @@ class Probations:
 
     def update(self, findings: PeerFindings, at_s: float) -> PeerFindings:
         """Add the probations to the findings of the tick at `at_s`; a server that has failed one is proven bad."""
-        servers, signals, topology = findings.fleet.servers, findings.counts.requests, findings.topology
-        self._bad_s, self._nodes = columns_of(self._bad_s, self._nodes, topology.nodes), topology.nodes
+        servers = findings.fleet.servers
+        signals = findings.counts.requests
+        topology = findings.topology
+        self._bad_s = columns_of(self._bad_s, self._nodes, topology.nodes)
+        self._nodes = topology.nodes
         longest_s = max((counts.windows_s[-1] for counts in signals), default=0.0)
-        self._probations = {
-            node: probation
-            for node, probation in self._probations.items()
-            if node in topology.index and node not in servers.replaced and not servers.held[topology.index[node]]
-            if at_s >= self._at_s and (probation.is_drained or probation.age_s(at_s) <= LONGEST_WINDOWS * longest_s)
-        }
-        is_new, self._at_s = at_s != self._at_s, at_s
+        self._forget_ended(findings, at_s, longest_s)
+        is_new = at_s != self._at_s
+        self._at_s = at_s
         is_drained = ~servers.admitted & ~servers.held
         for index in np.flatnonzero(is_drained).tolist():
             probation = self._probations.get(topology.nodes[index])
@@ -89,6 +87,16 @@ class Probations:
                 self._bad_s[_KINDS.index(counts.kpi), findings.signal_scores[:, column] > 1.0] = at_s
         return findings
 
+    def _forget_ended(self, findings: PeerFindings, at_s: float, longest_s: float) -> None:
+        """Drop the probations of servers that are gone or an operator's, and those that have lasted too long."""
+        servers = findings.fleet.servers
+        for node, probation in list(self._probations.items()):
+            index = findings.topology.index.get(node)
+            is_gone = index is None or node in servers.replaced or servers.held[index]
+            is_overdue = not probation.is_drained and probation.age_s(at_s) > DURATION_MAX_WINDOWS * longest_s
+            if is_gone or is_overdue or at_s < self._at_s:
+                del self._probations[node]
+
     def _resume(self, findings: PeerFindings, at_s: float) -> None:
         """Continue the probations that an earlier controller has begun, which show in the servers' weights."""
         servers = findings.fleet.servers
@@ -99,14 +107,17 @@ class Probations:
         self._partly = partly
 
     def _with_results(self, findings: PeerFindings, *, is_new: bool) -> PeerFindings:
-        nodes, has_failed, results = findings.nodes, np.zeros_like(findings.proven), {}
+        nodes = findings.nodes
+        has_failed = np.zeros_like(findings.proven)
+        results = {}
         for node, probation in self._probations.items():
             index = findings.topology.index[node]
             if not probation.is_drained:
                 results[index] = probation.result._replace(was_down=probation.down_s is not None)
             if probation.failure is not None:
                 nodes, has_failed[index] = _with_failure(nodes, index, probation.failure), True
-        trusted, proven = findings.trusted | (has_failed & is_new), findings.proven | has_failed
+        trusted = findings.trusted | (has_failed & is_new)
+        proven = findings.proven | has_failed
         return replace(findings, nodes=nodes, trusted=trusted, proven=proven, probations=results)
 
 
@@ -122,15 +133,18 @@ def _with_failure(nodes: ComparedNodes, index: int, failure: _Failure) -> Compar
     column, basis = failure
     if nodes.by_signal[index, column] >= PROVEN_MIN:
         return nodes
-    is_own, by_signal, comparisons = np.arange(len(nodes.excess)) == index, nodes.by_signal.copy(), [*nodes.comparisons]
+    is_server = np.arange(len(nodes.excess)) == index
+    by_signal = nodes.by_signal.copy()
+    comparisons = [*nodes.comparisons]
     by_signal[index, column] = PROVEN_MIN
-    excess, node_values, peers = (
-        np.full(len(is_own), value) for value in (PROVEN_MIN, basis.own.value, basis.peers.value)
+    failed = SignalComparison(
+        np.full(len(is_server), PROVEN_MIN),
+        np.full(len(is_server), basis.own.value),
+        np.full(len(is_server), basis.peers.value),
+        lambda _: basis,
     )
-    comparisons[column] = comparisons[column].replaced(
-        is_own, SignalComparison(excess, node_values, peers, lambda _: basis)
-    )
-    worst = np.where(is_own, np.fmax(nodes.excess, PROVEN_MIN), nodes.excess)
+    comparisons[column] = comparisons[column].replaced(is_server, failed)
+    worst = np.where(is_server, np.fmax(nodes.excess, PROVEN_MIN), nodes.excess)
     return ComparedNodes(worst, by_signal, comparisons, nodes.widely)
 
 
@@ -138,7 +152,10 @@ class _Tick:
     """What all probations need of one tick."""
 
     def __init__(self, findings: PeerFindings, at_s: float) -> None:
-        self.fleet, self.topology, self.nodes, self.at_s = findings.fleet, findings.topology, findings.nodes, at_s
+        self.fleet = findings.fleet
+        self.topology = findings.topology
+        self.nodes = findings.nodes
+        self.at_s = at_s
         self._peers = self.fleet.servers.active() & ~(findings.score > 1.0)
 
     def latest(self, counts: RequestCounts, index: int, window: int = 0) -> tuple[Floats, Floats]:
@@ -192,14 +209,16 @@ class _Probation:
 
     def follow(self, tick: _Tick, index: int, *, is_drained: bool) -> None:
         """Count a tick, and judge the server if it has returned."""
-        servers, node = tick.fleet.servers, tick.topology.nodes[index]
+        servers = tick.fleet.servers
+        node = tick.topology.nodes[index]
         up_s = math.inf if tick.fleet.counts.up_s is None else tick.fleet.counts.up_s[index]
         # In its first tick, a readmission looks like a start.
         is_repaired = node in servers.repaired
         has_started = node in servers.restarted or (not self.is_drained and up_s < tick.at_s - self.drained_s)
         self.was_restarted |= has_started and not is_repaired
         is_warming_up = self.was_restarted or (is_repaired and up_s < tick.limit(tick.fleet.counts.warm_up_s, index))
-        self.is_drained, self.failure = is_drained, None
+        self.is_drained = is_drained
+        self.failure = None
         if is_drained:
             self.began_s = tick.at_s
         if self.result.result is ProbationResult.PASSED:
@@ -267,13 +286,13 @@ class _Probation:
             return _Verdict(doubtful, Basis(Check.TRIAL, measurement, Measured(0.0), Counted.TIME, elapsed_s))
         times = counts.response_times
         peers_share = tick.peers_share(counts, index)
-        if times is not None and (math.isinf(times.limit_ms[index]) or peers_share > MOSTLY_SLOW):
+        if times is not None and (math.isinf(times.limit_ms[index]) or peers_share > SLOW_SECONDS_SHARE_MAX):
             is_behind = times.own_ms[index] > alike_up_to_ms(times.peers_ms[index])
             self.behind_peers_s = tick.at_s if is_behind else self.behind_peers_s
         if tick.at_s - self.behind_peers_s < PATIENCE_MIN_S:
             return _Verdict(doubtful)
         is_slow = counts.bad[0, index] > (peers_share + tick.limit(counts.worse_by, index)) * counts.of[0, index]
-        mostly = peers_share + MOSTLY_SLOW * (1.0 - peers_share)
+        mostly = peers_share + SLOW_SECONDS_SHARE_MAX * (1.0 - peers_share)
         # With a part of its requests, a server often has no answer in the shortest window.
         longest_s = elapsed_s if self.was_slow else tick.at_s - self.drained_s
         for window, window_s in enumerate(counts.windows_s):
@@ -303,7 +322,7 @@ def _progress(
     frequent, rare = nats
     patience = min(elapsed_s / max(PATIENCE_MIN_S, counts.windows_s[0]), round(good) / ANSWERS_MIN)
     is_quiet = rare <= 0.0 and math.isfinite(counts.of[0, index])  # nothing speaks against it, and no data is missing
-    if rare <= -HEALTH_NATS or (is_quiet and patience >= FULL_PATIENCE):
+    if rare <= -HEALTH_NATS or (is_quiet and patience >= FULL_PATIENCE_FACTOR):
         return ProbationResult.PASSED
     if frequent <= -HEALTH_NATS or (is_quiet and patience >= 1.0):
         return ProbationResult.MOSTLY_GOOD if rare <= 0.0 else ProbationResult.RARELY_BAD
@@ -336,7 +355,8 @@ class _RequestTest:
 
     def add(self, tick: _Tick, counts: RequestCounts, index: int, began_s: float) -> _Verdict | None:
         """Take in a tick of the probation; None if the peers have no requests by this signal."""
-        window_s, elapsed_s = counts.windows_s[0], tick.at_s - began_s
+        window_s = counts.windows_s[0]
+        elapsed_s = tick.at_s - began_s
         node_counts, peers = tick.latest(counts, index)
         if elapsed_s < window_s:  # it reaches back into the drain, which would dilute a new fault of all servers
             node_counts = np.maximum(node_counts - self._idle, 0.0)
@@ -350,8 +370,10 @@ class _RequestTest:
         bad, total, peers_bad, peers_total = totals.tolist()
         if peers_total <= 0.0:
             return None
-        total, peers_bad = max(total, bad), min(peers_bad, peers_total)
-        usual, worse_by = (peers_bad + 1.0) / (peers_total + 2.0), tick.limit(counts.worse_by, index)
+        total = max(total, bad)
+        peers_bad = min(peers_bad, peers_total)
+        usual = (peers_bad + 1.0) / (peers_total + 2.0)
+        worse_by = tick.limit(counts.worse_by, index)
         good = max(0.0, total - bad - self._idle[1] * max(0.0, elapsed_s / window_s - 1.0))
         probation = Probation(_progress(counts, index, elapsed_s, good, _fault_nats(bad, good, usual, worse_by)), total)
         # Requests that came in spite of the drain prove no health. But some fail by chance, so they count in the share.
@@ -372,5 +394,6 @@ class _RequestTest:
         while len(self._totals) > 1 and self._totals[1][0] <= at_s:
             self._totals.popleft()
         points = [(began_s, np.zeros(4)), *self._totals]
-        times_s, totals = [time_s for time_s, _ in points], np.array([sums for _, sums in points])
+        times_s = [time_s for time_s, _ in points]
+        totals = np.array([sums for _, sums in points])
         return np.array([np.interp(at_s, times_s, column) for column in totals.T])

@@ -69,7 +69,8 @@ class RecentReadings:
 
     def between(self, from_s: float, to_s: float, row: int) -> tuple[Floats, float]:
         """float64[N], the sums of a row in the readings that lie between these times; and the time that they cover."""
-        total, covered_s = np.zeros(self.latest.shape[1]), 0.0
+        total = np.zeros(self.latest.shape[1])
+        covered_s = 0.0
         for at_s, length_s, values in zip(self._end_times, self._lengths_s, self._readings, strict=False):
             if at_s - length_s >= from_s and at_s <= to_s:
                 total += values[row]

@@ -79,7 +79,8 @@ class RequestMoves:
         return np.hstack([requests, np.zeros((len(requests), len(self._gone_s)))])
 
     def _moves(self, rates: Floats, window_s: float) -> Iterator[Move]:
-        usual, names = self._usual_rates, self._services
+        usual = self._usual_rates
+        names = self._services
         has_lost = (usual * window_s >= EXPECTED_MIN) & (rates <= REMAINING_SHARE * usual)
         if not has_any(has_lost) or not has_any(has_gained := (rates - usual) > GAIN_SHARE_MIN * rates):
             return

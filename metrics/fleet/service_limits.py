@@ -9,7 +9,7 @@ from metrics.figures import FAILURES_MIN, MANY_LATE, Account, BlindSpot
 from metrics.findings import Findings, Unjudged
 from metrics.fleet.coverage import seen
 from metrics.fleet.service_times import calm_ms_of, known_ms, mean_times
-from metrics.fleet.service_totals import DEVIATIONS
+from metrics.fleet.service_totals import CONFIDENCE_DEVIATIONS
 from metrics.kpi import ERROR_RATIO, SLOW_RATIO, Kpi, KpiStatus, Limit
 from metrics.observation import Bools, Floats, NodeId, RequestCounts, ServiceId, Topology
 from metrics.small_arrays import has_any
@@ -130,7 +130,7 @@ def is_too_slow(findings: Findings, service: int, catalogue: Mapping[str, Kpi]) 
     overall = findings.account(service, -1) or recent
     # If the worst signal counts seconds, it may have too few of them to show what the requests show.
     shares, samples = np.array([(overall.slow_share, overall.slow_samples), findings.counted_slowness(service)]).T
-    has_lasted = bool((_excess(shares * samples, samples, limit.healthy) > DEVIATIONS / 2.0).any())
+    has_lasted = bool((_excess(shares * samples, samples, limit.healthy) > CONFIDENCE_DEVIATIONS / 2.0).any())
     return overall.has_many_late or (has_lasted and recent.slow_share > limit.healthy / 2.0)
 
 
@@ -158,7 +158,8 @@ def _of_servers(
         return
     times_ms = mean_times(findings.counts, topology.service_of.astype(np.intp), len(shares)).time_ms
     for index in np.flatnonzero(shares).tolist():
-        service, share = topology.services[index], float(shares[index])
+        service = topology.services[index]
+        share = float(shares[index])
         over = OverLimit(
             kpi=counts.kpi,
             limit=limit.healthy,
@@ -181,8 +182,9 @@ def _main_source(
         is_member[node] = findings.unjudged(node) is not Unjudged.OUT or findings.remaining_requests(node) is not None
     bad, total = (requests * is_member for requests in seen(counts, -1))
     worst = int(bad.argmax())
-    others_bad, others_total = bad.sum() - bad[worst], total.sum() - total[worst]
-    are_others_fine = others_total > 0.0 and _excess(others_bad, others_total, share_max) <= DEVIATIONS
+    others_bad = bad.sum() - bad[worst]
+    others_total = total.sum() - total[worst]
+    are_others_fine = others_total > 0.0 and _excess(others_bad, others_total, share_max) <= CONFIDENCE_DEVIATIONS
     has_most = bad[worst] > others_bad
     has_twice_their_share = bad[worst] * others_total > 2.0 * others_bad * total[worst]
     return topology.nodes[worst] if are_others_fine and has_most and has_twice_their_share else None
@@ -232,7 +234,7 @@ def _shares_above(recent: list[Floats], overall: list[Floats], limit: Limit, is_
     (bad, total), (all_bad, all_total) = recent, overall
     excess = _excess(all_bad, all_total, limit.healthy)
     is_above_now = bad > limit.healthy * total
-    is_above = (excess > DEVIATIONS) & is_above_now
+    is_above = (excess > CONFIDENCE_DEVIATIONS) & is_above_now
     is_above |= is_deploying & (np.maximum(_excess(bad, total, limit.healthy), excess) > 1.0) & (bad > 0.0)
     shares = np.where(is_above_now, bad / np.maximum(total, 1e-9), all_bad / np.maximum(all_total, 1e-9))
     return np.asarray(shares * is_above)

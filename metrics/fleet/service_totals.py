@@ -12,8 +12,8 @@ from metrics.kpi import ERROR_RATIO, SLOW_RATIO
 from metrics.observation import Fleet, Floats, Topology
 from metrics.small_arrays import has_any, nan_as_zero
 
-DEVIATIONS = 3.0  # by which a service is better than its share of bad requests, in doubt
-CERTAIN_BAD = (2.0 * DEVIATIONS) ** 2  # bad requests, of which chance explains less than half
+CONFIDENCE_DEVIATIONS = 3.0  # by which a service is better than its share of bad requests, in doubt
+CERTAIN_BAD = (2.0 * CONFIDENCE_DEVIATIONS) ** 2  # bad requests, of which chance explains less than half
 
 
 class ServiceTotals(NamedTuple):
@@ -26,7 +26,9 @@ class ServiceTotals(NamedTuple):
 
 def service_totals(fleet: Fleet, topology: Topology) -> ServiceTotals:
     """Add up the requests of each service, also those at nodes that are out of service."""
-    service_of, services, signals = topology.service_of, len(topology.services), len(fleet.counts.requests)
+    service_of = topology.service_of
+    services = len(topology.services)
+    signals = len(fleet.counts.requests)
     bad, total = np.zeros((2, signals, len(service_of)))
     reduced = reduced_nodes(fleet, topology)
     for row, counts in enumerate(fleet.counts.requests):
@@ -67,7 +69,7 @@ def _worst_share(bad: Floats, total: Floats) -> float:
         return math.nan
     if not has_any(bad):
         return 0.0
-    least = np.where(bad < CERTAIN_BAD, bad - DEVIATIONS * np.sqrt(bad), bad) / np.maximum(total, 1.0)
+    least = np.where(bad < CERTAIN_BAD, bad - CONFIDENCE_DEVIATIONS * np.sqrt(bad), bad) / np.maximum(total, 1.0)
     return max(float(bad.sum() / total.sum()), float(least.max()))
 
 

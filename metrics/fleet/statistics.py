@@ -86,7 +86,8 @@ def middle_of_others(values: Floats, is_peer: Bools, group: Indices) -> tuple[Fl
             low[~is_peer] = ordered[(count - 1) // 2]
             high[~is_peer] = ordered[count // 2]
         return low, high
-    sizes, peer_counts = np.bincount(group), np.bincount(group, is_peer).astype(np.intp)[group] - is_peer
+    sizes = np.bincount(group)
+    peer_counts = np.bincount(group, is_peer).astype(np.intp)[group] - is_peer
     of_peers = np.where(is_peer, values, np.nan)
     ordered = np.concatenate([of_peers[np.lexsort((of_peers, group))], [np.nan]])  # unknown ones last in each group
     middle = (sizes.cumsum() - sizes)[group] + np.maximum([peer_counts - 1, peer_counts], 0) // 2

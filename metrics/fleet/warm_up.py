@@ -28,18 +28,21 @@ def learned_warm_up_s(totals: Iterable[Activity], service_of: NDArray[np.int32])
         steps[activity.at_s] = steps.get(activity.at_s, np.float32(0.0)) + activity.counts
     if not steps:
         return None
-    first, last = min(steps), max(steps)
+    first = min(steps)
+    last = max(steps)
     counts = np.full((round((last - first) / STEP_S) + 1, len(Count), len(service_of)), np.nan, np.float32)
     for at_s, values in steps.items():
         counts[round((at_s - first) / STEP_S)] = values
-    started, answered = counts[:, Count.STARTED], counts[:, Count.ANSWERED]
+    started = counts[:, Count.STARTED]
+    answered = counts[:, Count.ANSWERED]
     mean_ms = np.where(answered >= REQUESTS_MIN, counts[:, Count.TOOK_MS] / np.maximum(answered, 1.0), np.nan)
     starts: list[NDArray[np.bool_]] = []
     for step, server in np.argwhere((started[1:] > 0.0) & (started[:-1] == 0.0))[::-1].tolist():
         peers = (service_of == service_of[server]) & (np.arange(len(service_of)) != server)
         after = mean_ms[step + 1 : step + 1 + round(SETTLE_S / STEP_S)]
         if len(starts) < STARTS_MAX and started[step, peers].any() and len(after) == SETTLE_S / STEP_S:
-            own_ms, peers_ms = after[:, server], after[:, peers]
+            own_ms = after[:, server]
+            peers_ms = after[:, peers]
             is_measured = np.isfinite(own_ms) & np.isfinite(peers_ms).any(axis=1)
             is_slow = np.full(len(after), not is_measured.any())  # without requests, a start shows nothing
             usual_ms = np.nanmedian(peers_ms[is_measured], axis=1)

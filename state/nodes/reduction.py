@@ -30,12 +30,14 @@ from state.nodes.isolation import LAG_TICKS, BudgetState, IsolationPolicy
 
 SHARE_MAX = 0.5  # of its requests; a node that would have to keep more is left as it is
 REQUESTS_MIN = 5.0  # that show a node's health: it keeps so many in the middle window
-UNCHANGED = 0.8  # of its part of the requests; a reduced node that still gets more has a weight without effect
+UNCHANGED_SHARE_MIN = (
+    0.8  # of its part of the requests; a reduced node that still gets more has a weight without effect
+)
 LOAD_MARGIN = 0.05  # below the limit of the load, so that a small rise does not end the reduction
 # Shares of bad requests, as parts of the share for which a node was reduced.
 BAD_TOO = 1 / 2  # from which another node is bad as well
 CLEARLY_BETTER = 1 / 3  # up to which the others may take its requests
-RECOVERED = 1 / 4  # by which it may still exceed the others
+RECOVERED_EXCESS_MAX = 1 / 4  # by which it may still exceed the others
 
 
 class Fault(NamedTuple):
@@ -100,7 +102,8 @@ class ReductionWatch:
 
     def __init__(self, policy: IsolationPolicy, evidence: Evidence) -> None:
         self.policy = policy
-        self._evidence, self._detector = evidence, evidence.detector
+        self._evidence = evidence
+        self._detector = evidence.detector
         self._tested: dict[NodeId, float] = {}  # the time of the baseline against which each weight was tested
         self._waits: dict[NodeId, _Wait] = {}
 
@@ -154,10 +157,11 @@ class ReductionWatch:
         if not is_due or not has_window or part is None or before.group_part is None:
             return False
         self._tested[node] = before.at_s
-        return part >= UNCHANGED * before.group_part
+        return part >= UNCHANGED_SHARE_MIN * before.group_part
 
     def _others_problem(self, draft: Draft, part: ServicePart, node: NodeId) -> ReturnCause | None:
-        view, record = part.view, draft.state.nodes[node]
+        view = part.view
+        record = draft.state.nodes[node]
         in_service = part.of(view.active)
         is_bad = bad_too(view, fault_of(record))
         if is_bad.any():
@@ -191,7 +195,8 @@ class ReductionWatch:
 
 def find_fault(view: NodeView, nodes: Bools, peers: Bools) -> Fault | None:
     """The worst signal by which these nodes are clearly worse than their peers now; None without one."""
-    signals, faults = view.findings.counts.requests, []
+    signals = view.findings.counts.requests
+    faults = []
     for counts in signals:
         latest = _share(view, counts, nodes, 0)
         share, requests = max(latest, _share(view, counts, nodes))
@@ -255,7 +260,8 @@ def bad_too(view: NodeView, fault: Fault) -> Bools:
     for window in (0, counts.middle):
         bad, total = view.findings.requests(counts.name, window)
         for index in np.flatnonzero((bad > 0.0) & (bad >= BAD_TOO * fault.share * total)).tolist():
-            share, expected = float(bad[index] / total[index]), RECOVERED * fault.share
+            share = float(bad[index] / total[index])
+            expected = RECOVERED_EXCESS_MAX * fault.share
             is_bad[index] |= beyond_chance(share, float(total[index]), expected=expected, nats_min=LIKELY_NATS_MIN)
     return is_bad
 
@@ -276,7 +282,7 @@ def remaining_fault(draft: Draft, view: NodeView, node: NodeId) -> float | None:
     """The share of a reduced node's requests that still have its fault; None if it has recovered, or is unknown."""
     fault = fault_of(draft.state.nodes[node])
     share, _ = _share(view, _counts(view, fault.signal), view.among([node]))
-    return share if share > RECOVERED * fault.share else None
+    return share if share > RECOVERED_EXCESS_MAX * fault.share else None
 
 
 def recovery(view: NodeView, nodes: Bools, peers: Bools, fault: Fault) -> Recovery:
@@ -293,7 +299,7 @@ def recovery(view: NodeView, nodes: Bools, peers: Bools, fault: Fault) -> Recove
         proven = None if counts is None or counts.counts_requests else counts.proven
         if proven is not None and (proven.excess[nodes] > 1.0).any():
             share = 1.0
-        return Recovery(requests, share, peers_share + RECOVERED * fault_share)
+        return Recovery(requests, share, peers_share + RECOVERED_EXCESS_MAX * fault_share)
 
     counts = _counts(view, fault.signal)
     other_results = (by_signal(other, 1.0) for other in view.findings.counts.requests if other is not counts)
@@ -328,7 +334,8 @@ def _share_for_load(policy: IsolationPolicy, budget: BudgetState, view: NodeView
     load = view.findings.load()
     if policy.load_max is None or load is None:
         return 0.0
-    limit, remaining = policy.load_max - LOAD_MARGIN, isolation.remaining_load(load, view.active, budget, index)
+    limit = policy.load_max - LOAD_MARGIN
+    remaining = isolation.remaining_load(load, view.active, budget, index)
     if remaining is not None and remaining <= limit:
         return 0.0
     if remaining is None or not load[index] > 0.0:

@@ -151,7 +151,8 @@ class StatusKeeper:
 
         Either their users are fine, or the requests fail only at the stopped servers. That is no outage.
         """
-        watch, topology = self._watch, view.topology
+        watch = self._watch
+        topology = view.topology
         if not (watch.short_groups_s or watch.failing_at_stops):
             return frozenset()
         at_fault = {*state.wells, *state.blocked} - topology.index.keys()

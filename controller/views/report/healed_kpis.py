@@ -1,6 +1,11 @@
-"""Says in a few lines what the trials of a run have healed, for its verdict."""
+"""Formats the lines of a run's verdict that say which trials have helped, and by how much.
+
+A trial has helped if it was kept as `healed` or `improved`, and a KPI that was outside its limit has moved towards it.
+A line compares the measured KPI with the model's estimate for the earlier values, or else with the baseline.
+"""
 
 from collections.abc import Iterator
+from functools import partial
 
 from controller.views.report.event_text import changes
 from controller.views.report.run_record import RunRecord
@@ -15,23 +20,37 @@ TRIALS_MAX = 3
 
 
 def healing_result(record: RunRecord) -> list[str]:
-    """What the latest trials that helped have changed and achieved, and where later trials have left the parameters."""
-    kept_trials = (recorded.event.data for recorded in record.events if recorded.event.kind is EventKind.TRIAL_KEPT)
-    effects = {data["trial"]: effect for data in kept_trials for effect in ("healed", "improved") if data.get(effect)}
+    """A line for each of the latest trials that helped, and one for what later trials have changed."""
     history = record.timeline()
-    notations = history.notations
-    trials = [trial for trial in history.trials if trial.outcome == "kept"]
-    effects |= {trial.trial: "healed" for trial in trials if _has_healed_supply(trial)}
-    figures = {trial.trial: "; ".join(_better_kpis(trial, record)) for trial in trials}
-    helpful = [trial for trial in trials if trial.trial in effects and figures[trial.trial]][-TRIALS_MAX:]
-    lines = [
-        f"{effects[trial.trial]} by {changes(trial.before, trial.after, record.system, notations)}: "
-        f"{figures[trial.trial]}"
-        for trial in helpful
-    ]
-    if helpful and (later := changes(helpful[-1].after, trials[-1].after, record.system, notations)):
-        lines.append(f"changed since then: {later}")
+    describe = partial(changes, system=record.system, notations=history.notations)
+    kept_trials = [trial for trial in history.trials if trial.outcome == "kept"]
+    effects = _journaled_effects(record)
+    lines = []
+    last_helpful = None
+    for trial in kept_trials:
+        effect = "healed" if _has_healed_supply(trial) else effects.get(trial.trial)
+        kpis = "; ".join(_better_kpis(trial, record))
+        if effect and kpis:
+            lines.append(f"{effect} by {describe(trial.before, trial.after)}: {kpis}")
+            last_helpful = trial
+    lines = lines[-TRIALS_MAX:]
+    if last_helpful and (later_changes := describe(last_helpful.after, kept_trials[-1].after)):
+        lines.append(f"changed since then: {later_changes}")
     return lines
+
+
+def _journaled_effects(record: RunRecord) -> dict[int, str]:
+    """The effect of each kept trial that had one, by the number of the trial."""
+    effects = {}
+    for recorded in record.events:
+        event = recorded.event
+        if event.kind is not EventKind.TRIAL_KEPT:
+            continue
+        if event.data.get("improved"):
+            effects[event.data["trial"]] = "improved"
+        elif event.data.get("healed"):
+            effects[event.data["trial"]] = "healed"
+    return effects
 
 
 def _has_healed_supply(trial: TrialSummary) -> bool:
@@ -42,14 +61,23 @@ def _has_healed_supply(trial: TrialSummary) -> bool:
 
 
 def _better_kpis(trial: TrialSummary, record: RunRecord) -> Iterator[str]:
-    """The KPIs that would be outside their limits without the trial, and are better with it."""
+    """Format each KPI that was outside its limit, and has moved towards it."""
     # The search may take a program for a queue that grows for ever, far beyond any value that was measured.
     estimate = None if record.is_of_program else trial.without
-    without, measured, catalogue = estimate or trial.baseline, trial.measured or {}, record.catalogue
-    for name in dict.fromkeys((*KPI_LABELS, *(name for name, kpi in catalogue.items() if kpi.is_own))):
-        limit = catalogue[name].limit if name in catalogue.keys() & without.keys() & measured.keys() else None
-        if limit is None or limit.status(without[name]) is KpiStatus.HEALTHY:
+    before = estimate or trial.baseline
+    after = trial.measured or {}
+    catalogue = record.catalogue
+    own_names = [name for name, kpi in catalogue.items() if kpi.is_own]
+    for name in dict.fromkeys([*KPI_LABELS, *own_names]):
+        if name not in catalogue or name not in before or name not in after:
             continue
-        if (measured[name] - without[name]) * (limit.healthy - without[name]) > 0.0:
-            earlier = f"an estimated {quantity(float(f'{without[name]:.3g}'))}" if estimate else quantity(without[name])
-            yield f"{catalogue[name].label} {quantity(measured[name])} instead of {earlier}"
+        limit = catalogue[name].limit
+        if limit is None or limit.status(before[name]) is KpiStatus.HEALTHY:
+            continue
+        is_better = (after[name] - before[name]) * (limit.healthy - before[name]) > 0.0
+        if is_better:
+            before_text = quantity(before[name])
+            if estimate:
+                rounded = float(f"{before[name]:.3g}")
+                before_text = f"an estimated {quantity(rounded)}"
+            yield f"{catalogue[name].label} {quantity(after[name])} instead of {before_text}"

@@ -22,7 +22,7 @@ from metrics.small_arrays import clipped, has_any
 LEARN_S = 60.0  # of a service's counts before a second can be slow
 LATEST_S = 10.0  # seconds with answers behind the latest response time of a server
 RESOLUTION_MS = 5.0  # counters have whole milliseconds, and a difference of a few of them may be rounding
-DEVIATIONS = 1.5  # by which the mean of a second may be above the usual one, and a multiple of the rounding error
+NOISE_DEVIATIONS = 1.5  # by which the mean of a second may be above the usual one, and a multiple of the rounding error
 WORTH_MAX = 12.0  # of a mean, in answers: one long request may rule it, however many it has
 STEADY_S, QUICK_SECOND_S = 20.0, 10.0  # slow seconds that no single client causes; further ones for each quick second
 
@@ -152,8 +152,9 @@ class Durations(PerServerArrays):
         # Rounding may explain one step, but not the next one as well. The quick answers before these say nothing now.
         is_confirmed = has_step & (self._steps > 0.0) & (self._held[0] > 0.0)
         self._held = np.where(is_confirmed, self._latest, self._held) + reading
-        self._steps, self._latest = (self._steps + 1.0) * has_step, reading
-        errors = np.where(self._had_step | is_confirmed, 1.0, np.where(has_step, 2.0, DEVIATIONS))
+        self._steps = (self._steps + 1.0) * has_step
+        self._latest = reading
+        errors = np.where(self._had_step | is_confirmed, 1.0, np.where(has_step, 2.0, NOISE_DEVIATIONS))
         is_due = (self._held[0] > 0.0) & (self._held[1] > errors * self._error_ms)
         self._had_step = np.where(is_due, took_ms > self._error_ms, self._had_step)
         released = self._held * is_due
@@ -163,8 +164,9 @@ class Durations(PerServerArrays):
     def _learn(self, level: Floats, seconds: Floats, service_of: Indices, tolerated_ms: PerNode) -> None:
         """Move each server's past towards its latest level, at a limited speed, so that a fault stands out."""
         mean, variance, known_s = self._past
-        step_max = np.where(known_s > 0.0, np.log(SLOWER_TIMES) + DEVIATIONS * np.sqrt(variance), np.inf)
-        step, part = clipped(level - mean, -step_max, step_max), seconds / (known_s + seconds + TINY)
+        step_max = np.where(known_s > 0.0, np.log(SLOWER_TIMES) + NOISE_DEVIATIONS * np.sqrt(variance), np.inf)
+        step = clipped(level - mean, -step_max, step_max)
+        part = seconds / (known_s + seconds + TINY)
         # Once the usual level is known, only the quicker means show the spread, as the slower ones may be a fault.
         spread = np.where(known_s > 0.0, 2.0 * np.minimum(step, 0.0) ** 2, 0.0)
         rise_max = np.where(known_s > LEARN_S, np.log(SLOWER_TIMES), np.inf)
@@ -178,7 +180,7 @@ class Durations(PerServerArrays):
         past = np.where(known_s > 0.0, self._past[:2], np.nan)
         mean, variance = (group_quantile(moment, service_of, 0.5)[service_of] for moment in past)
         self.peers_ms = np.exp(mean)
-        times = np.maximum(np.exp(DEVIATIONS * np.sqrt(variance)), SLOWER_TIMES)
+        times = np.maximum(np.exp(NOISE_DEVIATIONS * np.sqrt(variance)), SLOWER_TIMES)
         has_learned = np.bincount(service_of, self._counted_s >= LEARN_S)[service_of] > 0.0
         limit_ms = alike_up_to_ms(np.maximum(self.peers_ms, self.allowed_ms), times, tolerated_ms)
         self.limit_ms = np.where(has_learned, limit_ms, np.nan)

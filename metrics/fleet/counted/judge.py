@@ -18,7 +18,7 @@ from metrics.fleet.statistics import sum_of_others, without_lone_servers
 from metrics.observation import Bools, Count, Floats, Indices, PerNode, RequestCounts
 from metrics.small_arrays import clipped, has_any, indices_of
 
-MOSTLY = 0.5  # of a peer's answers must be usual ones, for its durations to be a measure
+USUAL_ANSWERS_SHARE_MIN = 0.5  # of a peer's answers must be usual ones, for its durations to be a measure
 # Late requests only count where the peers stall in fewer than one of 400 seconds, and so have workers to spare.
 STALL_NATS = 6.0
 
@@ -84,7 +84,7 @@ class CounterJudge:
         (worth, level, as_peer, counts_twice), usual, evidence = timing.means, timing.usual, sums.copy()
         sums[Sum.TIMED] = worth * as_peer * usual
         sums[Sum.LOG_DURATION] = sums[Sum.TIMED] * (level - np.log(usual))
-        has_peers = sum_of_others(np.where(usual > MOSTLY, serves, 0.0), self.group) > 0.0
+        has_peers = sum_of_others(np.where(usual > USUAL_ANSWERS_SHARE_MIN, serves, 0.0), self.group) > 0.0
         evidence[Sum.TIMED] = worth * usual * has_peers
         evidence[Sum.LOG_DURATION] = evidence[Sum.TIMED] * level
         # A new fault has begun within its first reading, after half of the good answers on average.
@@ -146,7 +146,8 @@ class CounterJudge:
 
     def _proof(self, row: int, server: int) -> Proof:
         """The proof of the hypothesis at this index, with estimates of what counters do not count."""
-        scores, proof = self.detector.scores, self.detector.proof(row, server)
+        scores = self.detector.scores
+        proof = self.detector.proof(row, server)
         if self._symptoms[row] is Symptom.SLOW:  # its requests count as slow in the seconds that spoke for that
             return proof._replace(bad=proof.requests * scores.shown_s[AGAINST_PEERS, row, server] / proof.age_s)
         if self._symptoms[row] is Symptom.SILENT:  # with those that came just after its last answer

@@ -63,7 +63,8 @@ class OpenRequests(PerServerArrays):
         self.backlog = clipped(self.backlog + change, 0.0, counts[Count.WAITING])
         self._find_idle(counts, length_s)
 
-        before, usual_s = np.array([self.late, self.overdue]), usual_ms / 1000.0
+        before = np.array([self.late, self.overdue])
+        usual_s = usual_ms / 1000.0
         ages_s = np.fmax([LATE_TIMES * usual_s, PATIENCE_TIMES * usual_s], [[LATE_MIN_S], [ANSWER_S]])
         # The latest reading alone often has more requests than are open, and then none of these is old.
         (busy,) = (self.backlog > started * np.minimum(ages_s[0] / length_s, 1.0)).nonzero()

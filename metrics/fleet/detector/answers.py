@@ -13,7 +13,7 @@ from metrics.small_arrays import has_all, has_any
 
 INDEPENDENT_PER_S = 16.0  # requests of a server that count as evidence: those of a burst may have one cause
 ALIKE_SHARE = 0.05  # by which a server may exceed its peers, and still count as one that has been like them
-UNEVEN = 0.9  # the part of its usual answers that a server may get without a fault
+ANSWERS_SHARE_MIN = 0.9  # the part of its usual answers that a server may get without a fault
 
 _IS_REJECTION = np.array([symptom.is_rejection for symptom in Symptom])
 _MAY_BE_USUAL = np.array([[symptom.is_rejection or symptom.is_slowness] for symptom in Symptom])
@@ -119,7 +119,7 @@ class MissingAnswers(PerServerArrays):
         offered_s = interval.weights * interval.seconds
         peers_now = sums_of_peers(answers * trust, group)
         peers_usual = sums_of_peers(rate * offered_s * trust, group)
-        traffic_s = UNEVEN * offered_s * np.minimum(peers_now, peers_usual) / (peers_usual + TINY)
+        traffic_s = ANSWERS_SHARE_MIN * offered_s * np.minimum(peers_now, peers_usual) / (peers_usual + TINY)
 
         # A server that has hardly ever given other answers differs from its peers, although it has not changed.
         lacks_past = _IS_REJECTION[symptom, None] & (past < ALIKE_SHARE * self._answers[Symptom.SILENT] + 1.0)

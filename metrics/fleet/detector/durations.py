@@ -24,7 +24,7 @@ WANDER_MIN = 0.15  # the least variance of the lag in a second, however many req
 PRIOR_INTERVALS = 8.0  # on which a variance must rest, for half of the doubt in it to go
 FAULTY_SHARE = 0.75  # of a slow server's intervals are taken to look slow
 VARIANCE_MAX = 100.0  # prevents an overflow
-DEVIATIONS = 2.0  # by which a duration, or the mean of a server's past, may differ by chance
+NOISE_DEVIATIONS = 2.0  # by which a duration, or the mean of a server's past, may differ by chance
 
 
 class Durations(PerServerArrays):
@@ -69,7 +69,7 @@ class Durations(PerServerArrays):
         variance, variance_with_tail = self._variances(interval.group, is_peer)
 
         peers_duration = np.exp(compared.peers_level)
-        by_chance = peers_duration * np.expm1(DEVIATIONS * np.sqrt(np.minimum(variance_with_tail, VARIANCE_MAX)))
+        by_chance = peers_duration * np.expm1(NOISE_DEVIATIONS * np.sqrt(np.minimum(variance_with_tail, VARIANCE_MAX)))
         self.by_chance = np.where(timed > 0.0, by_chance, self.by_chance)
 
         self._waited_s += interval.seconds
@@ -135,7 +135,7 @@ class Durations(PerServerArrays):
     def _unexplained(self, compared: Comparison, variance: Floats, tolerated: Floats, is_new: Bools) -> Floats:
         """float64[TESTS, H, N], the lag beyond the `tolerated` one that older hardware or the past does not explain."""
         habit = self._habit.mean()
-        doubt = DEVIATIONS * np.sqrt(variance / (self._habit.weight + WEIGHT_MIN))
+        doubt = NOISE_DEVIATIONS * np.sqrt(variance / (self._habit.weight + WEIGHT_MIN))
         self.was_alike |= habit + doubt <= HABIT_MAX
         hardware_lag = clipped(habit, 0.0, HABIT_MAX) + tolerated
         usual_lag = np.maximum(habit + np.hypot(doubt, tolerated), hardware_lag)  # two margins for chance

@@ -20,10 +20,12 @@ PAST_S, PAST_REQUESTS = 600.0, 100.0  # the past of a server has at least this t
 PRESENT_REQUESTS = 32.0  # of a route: enough for a mean, and few enough to follow a change of all servers
 # A route on which a server has had so many requests only counts in full if its peers have had this part of them.
 OWN_ROUTE_REQUESTS, PEERS_PART = 3.0, 0.1
-SLACK = 0.05  # of the service's typical duration, which is added to all so that trivial routes do not count
+DURATION_OFFSET_SHARE = (
+    0.05  # of the service's typical duration, which is added to all so that trivial routes do not count
+)
 LAG_MAX = np.log(25.0)  # one timeout must not outweigh many ordinary answers
 WEIGHT_MIN = 1e-4  # of requests, below which a memory has faded
-_LOG_SLACK = np.log(SLACK)
+_LOG_SLACK = np.log(DURATION_OFFSET_SHARE)
 _BITS = 21  # of a key, for each of the group, the route and the server
 _PRESENT, _PAST = 0, 1  # the first axis of the memories
 _DURATIONS = slice(Sum.TIMED, None)

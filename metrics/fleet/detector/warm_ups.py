@@ -21,9 +21,11 @@ from metrics.small_arrays import has_all, has_any, indices_of
 WARM_UP_S = 180.0  # if it is neither configured nor known from earlier starts
 TREND_S = 180.0  # the length of the two periods that are compared
 SETTLE_S = 900.0  # after a start; a server that is slow for longer has a fault
-QUICKER = 0.8  # a server is getting quicker if at most this part of its extra time remains in the later period
-RECOVERED = 0.5  # it has warmed up if at most this part remains
-YOUNGER, LATER_S = 0.75, 60.0  # a server is younger with less than this part of an uptime, or so much less
+IMPROVING_LAG_SHARE = (
+    0.8  # a server is getting quicker if at most this part of its extra time remains in the later period
+)
+WARM_LAG_SHARE = 0.5  # it has warmed up if at most this part remains
+YOUNGER_UPTIME_SHARE, LATER_S = 0.75, 60.0  # a server is younger with less than this part of an uptime, or so much less
 AGE_STEP_S = 30.0  # lags are kept by age in these steps, and the present lag fades with this time
 JITTER_S = 2.0  # by which a reported uptime may vary without a start
 
@@ -34,7 +36,7 @@ _SLOW_LAG = math.log(SLOW_TIMES)
 def is_younger(up_s: Floats, group: Indices, is_active: Bools) -> Bools:
     """bool[N], the servers that were started clearly later than the oldest active one of their group."""
     oldest_s = group_quantile(np.where(is_active, up_s, np.nan), group, 1.0)[group]
-    return up_s < np.maximum(YOUNGER * oldest_s, oldest_s - LATER_S)
+    return up_s < np.maximum(YOUNGER_UPTIME_SHARE * oldest_s, oldest_s - LATER_S)
 
 
 class WarmUps(PerServerArrays):
@@ -143,7 +145,7 @@ class _LagsByAge(PerServerArrays):
         """Whether a server is slow, and not much quicker than in the first minute after its start."""
         first_lag, _ = self._mean(server, 0, 2)
         lag = self.present.mean()[server]
-        return bool(self.present.weight[server] >= 1.0 and lag > max(_SLOW_LAG, _reduced(first_lag, RECOVERED)))
+        return bool(self.present.weight[server] >= 1.0 and lag > max(_SLOW_LAG, _reduced(first_lag, WARM_LAG_SHARE)))
 
     def is_falling(self, server: int, step: int, *, in_doubt: bool) -> bool:
         """Whether a server is getting quicker; the answer is `in_doubt` if it has too few requests to tell."""
@@ -154,7 +156,7 @@ class _LagsByAge(PerServerArrays):
         if min(earlier_timed, later_timed) < 1.0:
             return in_doubt
         later = max(later, self.present.mean()[server] - _SLOW_LAG)  # a fault may have just begun
-        gain = _reduced(earlier, QUICKER) - later
+        gain = _reduced(earlier, IMPROVING_LAG_SHARE) - later
         by_chance = math.sqrt(1.0 / earlier_timed + 1.0 / later_timed)  # two deviations with a typical spread
         if length * AGE_STEP_S < TREND_S and earlier - later > by_chance:
             return True  # shorter periods cannot show the whole gain yet
@@ -165,7 +167,7 @@ class _LagsByAge(PerServerArrays):
         steps = slice(max(step - 2, 0), step + 1)  # the present lag is of about the same time
         lags = self._total[steps].sum(axis=0) / (self._timed[steps].sum(axis=0) + TINY)
         present = self.present.mean()
-        has_warmed_up = (lags > _SLOW_LAG) & (self.present.weight >= 1.0) & (present < _reduced(lags, RECOVERED))
+        has_warmed_up = (lags > _SLOW_LAG) & (self.present.weight >= 1.0) & (present < _reduced(lags, WARM_LAG_SHARE))
         return bool((peers & has_warmed_up & (present[server] <= lags + _SLOW_LAG)).any())
 
     def _mean(self, server: int, first: int, end: int) -> tuple[float, float]:

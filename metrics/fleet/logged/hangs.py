@@ -74,9 +74,11 @@ class Hangs(PerServerArrays):
     def add(self, at_s: float, servers: LoggedServers, counts: Floats, requests: Requests, streams: Integers) -> None:
         """Take in the requests of a reading, with their counts and the stream of each."""
         share = servers.weight * servers.serving * np.where(servers.partly, -PROBATION_SHARE, 1.0)
-        is_changed, self._share = share != self._share, share
+        is_changed = share != self._share
+        self._share = share
         self._changed_s[is_changed], self._tries[is_changed], self._expected[is_changed] = at_s, 0.0, 0.0
-        tries, weight = counts[Tally.TRIES], np.abs(share)
+        tries = counts[Tally.TRIES]
+        weight = np.abs(share)
         self._tries += tries
         peers_weight = sum_of_others(weight, servers.group)
         self._expected += weight * sum_of_others(tries, servers.group) / np.where(peers_weight, peers_weight, np.inf)
@@ -139,7 +141,8 @@ def _lost_rate(silence: Fault, servers: LoggedServers, recent: RecentReadings) -
     during, during_s = recent.between(silence.since_s, math.inf, Tally.TRIES)
     if not (before[silence.server] and before[is_peer].any() and before_s and during_s):
         return 0.0
-    server_before, peers_before = float(before[silence.server]), float(before[is_peer].sum())
+    server_before = float(before[silence.server])
+    peers_before = float(before[is_peer].sum())
     # The log-likelihood ratio of the peers' requests before and since: at the same rate, or with those of the server.
     with_moved_s = (1.0 + server_before / peers_before) * during_s
     shares = during_s / (during_s + before_s), with_moved_s / (with_moved_s + before_s)

@@ -32,7 +32,7 @@ from metrics.fleet.logged.recent_requests import RequestSample
 from metrics.fleet.logged.servers import LoggedServers
 from metrics.fleet.logged.suspects import Suspect, suspects
 from metrics.fleet.positions import previous_positions, rearranged
-from metrics.fleet.probations import LONGEST_WINDOWS
+from metrics.fleet.probations import DURATION_MAX_WINDOWS
 from metrics.fleet.recent_readings import RecentReadings
 from metrics.fleet.requests.faults import ALL_ROUTES, SLOW_WORSE_BY, Fault, FaultKind
 from metrics.fleet.requests.model import RequestModel
@@ -166,7 +166,9 @@ class LogJudge:
     def unanswered(self) -> RequestCounts:
         """The requests that clients gave up, and those that a server that hangs is estimated to have got."""
         given_up, missing, tries = (self.windows[:, row] for row in (Tally.GIVEN_UP, Tally.MISSING, Tally.TRIES))
-        bad, total, meaning = given_up + missing, tries + missing, "without an answer"
+        bad = given_up + missing
+        total = tries + missing
+        meaning = "without an answer"
         return RequestCounts(UNANSWERED, meaning, ERROR_RATIO, WINDOWS_S, bad, total, ERRORS_WORSE_BY, is_waiting=True)
 
     def rejected(self) -> RequestCounts | None:
@@ -189,7 +191,8 @@ class LogJudge:
         """The work of each server in the shortest window. By Little's law, durations add up to open requests."""
         rates = self.windows[0] / np.where(evidence_s >= 1.0, WINDOWS_S[0], np.nan)
         hanging = self.hangs.waiting(self._servers)
-        started, ended = rates[Tally.TRIES] + rates[Tally.MISSING], rates[Tally.TRIES] - rates[Tally.GIVEN_UP]
+        started = rates[Tally.TRIES] + rates[Tally.MISSING]
+        ended = rates[Tally.TRIES] - rates[Tally.GIVEN_UP]
         is_open = np.maximum(rates[Tally.BUSY_S], hanging)
         waiting = self._open.delayed + hanging
         durations = self.windows.take([Tally.TRIES, Tally.BUSY_S], axis=1) * [[1.0], [1000.0]]
@@ -306,7 +309,7 @@ class LogJudge:
     def _without_single_clients(self, counts: RequestCounts) -> RequestCounts:
         """A signal by which no single client decides the probation of a server."""
         by_client = self.windows[:, Tally.SLOW_BY_CLIENT if counts.kpi == SLOW_RATIO else Tally.FAILED_BY_CLIENT]
-        on_probation = self._isolated_s >= self._at_s - LONGEST_WINDOWS * WINDOWS_S[-1]
+        on_probation = self._isolated_s >= self._at_s - DURATION_MAX_WINDOWS * WINDOWS_S[-1]
         return changed(counts, bad=np.maximum(counts.bad - by_client * on_probation, 0.0))
 
     def _has_rejected(self) -> Bools:
@@ -314,7 +317,8 @@ class LogJudge:
 
     def _displaced(self) -> Bools:
         """bool[N], the servers whose requests a peer has attracted with its quick errors or rejections."""
-        tries, group = self.windows[0, Tally.TRIES], self._servers.group
+        tries = self.windows[0, Tally.TRIES]
+        group = self._servers.group
         is_failing = np.zeros(len(tries), np.bool_)
         if not self._faults:
             return is_failing
@@ -327,7 +331,8 @@ def _with_older_requests(counts: RequestCounts, servers: Bools) -> RequestCounts
     """The counts in which each empty window of these servers has the requests of the next longer one."""
     if not (counts.counts_requests and has_any(servers)):
         return counts
-    bad, total = counts.bad.copy(), counts.of.copy()
+    bad = counts.bad.copy()
+    total = counts.of.copy()
     for window in reversed(range(len(total) - 1)):
         is_empty = servers & ~(total[window] > 0.0)
         bad[window, is_empty], total[window, is_empty] = bad[window + 1, is_empty], total[window + 1, is_empty]

@@ -40,7 +40,8 @@ def tally(requests: Requests, was_slow: Bools, servers: int, repeated: Indices) 
 
     The caller fills in the rows `MISSING`, `QUICK` and `DECLINED`.
     """
-    answer, took_ms = answers_of(requests.status), np.fmax(requests.took_ms, 0.0)
+    answer = answers_of(requests.status)
+    took_ms = np.fmax(requests.took_ms, 0.0)
     weights = {
         Tally.TRIES: None,
         Tally.ERRORS: answer == Answer.ERROR,
@@ -95,7 +96,8 @@ class OpenRequests:
     def add(self, at_s: float, requests: Requests) -> None:
         """Take in the requests that have ended by `at_s`."""
         instants, servers = self._open.shape
-        passed, self._at_s = min(max(int(at_s) - self._at_s, 0), instants), int(at_s)
+        passed = min(max(int(at_s) - self._at_s, 0), instants)
+        self._at_s = int(at_s)
         self._open = np.concatenate([np.zeros((passed, servers)), self._open[: instants - passed]])
         end_s = requests.at_s
         if not has_any(end_s % 1.0):  # every request would seem to end at an instant

@@ -54,7 +54,8 @@ class Suspect(NamedTuple):
 
 def suspects(model: RequestModel, servers: LoggedServers, windows: Floats) -> dict[int, Suspect]:
     """The suspects by index. `windows` are those of `LogJudge`."""
-    detector, by_index = model.detector, dict[int, Suspect]()
+    detector = model.detector
+    by_index = dict[int, Suspect]()
     is_suspect = detector.is_suspect & ~detector.is_proven & servers.serving & ~servers.partly
     if not has_any(is_suspect):
         return by_index
@@ -75,7 +76,8 @@ def suspects(model: RequestModel, servers: LoggedServers, windows: Floats) -> di
 
 def _starved(servers: LoggedServers, windows: Floats) -> Bools:
     """bool[N], the servers that have lately got far fewer requests than their weights stand for."""
-    weight, is_starved = servers.weight * servers.serving, np.zeros(len(servers.keys), np.bool_)
+    weight = servers.weight * servers.serving
+    is_starved = np.zeros(len(servers.keys), np.bool_)
     peers_weight = sum_of_others(weight, servers.group)
     for tries in windows[1:, Tally.TRIES]:
         expected = weight * sum_of_others(tries, servers.group) / np.where(peers_weight > 0.0, peers_weight, np.inf)

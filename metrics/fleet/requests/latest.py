@@ -14,7 +14,7 @@ from metrics.fleet.requests.table import UNKNOWN_CLIENT, Bools, ByServer, Indice
 from metrics.observation import Floats
 from metrics.small_arrays import has_any, indices_of
 
-KEPT = 64  # requests of each server
+REQUESTS_KEPT = 64  # requests of each server
 KNOWN_REQUESTS = 32  # of a server, which show how often it gets one
 CLIENTS_MIN = 3  # a fault must hit so many clients
 OCCUPYING_TIMES = 1.5  # the mean duration, from which a client's requests may be what the others wait for
@@ -23,7 +23,7 @@ ROUTE_BAD_SHARE, ROUTE_SHARE_MAX = 0.8, 0.6  # a route is named if it has most b
 
 
 class LatestRequests(PerServerArrays):
-    """Up to `KEPT` requests of each of N servers; the arrays are [KEPT, N], in no order.
+    """Up to `REQUESTS_KEPT` requests of each of N servers; the arrays are [REQUESTS_KEPT, N], in no order.
 
     Attributes:
         count: intp[N], of all requests so far.
@@ -34,18 +34,18 @@ class LatestRequests(PerServerArrays):
     def __init__(self) -> None:
         self.count = np.zeros(0, np.intp)
         self.last_s = np.zeros(0)
-        self.client, self._route, self._symptoms = np.zeros((3, KEPT, 0), np.int64)
-        self._at_s, self._took_ms = np.zeros((2, KEPT, 0))
-        self._status = np.zeros((KEPT, 0), np.int16)
+        self.client, self._route, self._symptoms = np.zeros((3, REQUESTS_KEPT, 0), np.int64)
+        self._at_s, self._took_ms = np.zeros((2, REQUESTS_KEPT, 0))
+        self._status = np.zeros((REQUESTS_KEPT, 0), np.int16)
 
     def add(self, requests: Requests, by_server: ByServer, symptoms: Integers) -> None:
         """Take in requests, the oldest first. `symptoms` has a bit for each `Symptom` of a request."""
         later = by_server.ends[by_server.server] - np.arange(1, len(requests) + 1)  # requests of the same server
-        kept_indices = indices_of(later < KEPT)
+        kept_indices = indices_of(later < REQUESTS_KEPT)
         rows = by_server.order[kept_indices]
         server = by_server.server[kept_indices]
         self.count = self.count + by_server.counts
-        cells = (self.count[server] - 1 - later[kept_indices]) % KEPT * len(self.count) + server
+        cells = (self.count[server] - 1 - later[kept_indices]) % REQUESTS_KEPT * len(self.count) + server
         self.client.put(cells, requests.client[rows])
         self._route.put(cells, requests.route[rows])
         self._at_s.put(cells, requests.at_s[rows])
@@ -69,12 +69,12 @@ class LatestRequests(PerServerArrays):
         if not has_any(is_overdue):
             return is_overdue
         # The mean pause rules out most servers, and needs no sorting.
-        oldest_s = self._at_s[np.maximum(self.count, KEPT) % KEPT, np.arange(len(group))]
-        is_overdue &= at_s - self.last_s > OVERDUE_TIMES * (self.last_s - oldest_s) / KEPT
+        oldest_s = self._at_s[np.maximum(self.count, REQUESTS_KEPT) % REQUESTS_KEPT, np.arange(len(group))]
+        is_overdue &= at_s - self.last_s > OVERDUE_TIMES * (self.last_s - oldest_s) / REQUESTS_KEPT
         if not (silent := indices_of(is_overdue)).size:
             return is_overdue
         times_s = np.sort(
-            np.where(np.arange(KEPT)[:, None] < self.count[silent], self._at_s[:, silent], np.nan), axis=0
+            np.where(np.arange(REQUESTS_KEPT)[:, None] < self.count[silent], self._at_s[:, silent], np.nan), axis=0
         )
         longest_s = np.fmax.reduce(np.concatenate([times_s[1:] - times_s[:-1], self._took_ms[:, silent] / 1000.0]))
         is_overdue[silent] = at_s - self.last_s[silent] > OVERDUE_TIMES * longest_s
@@ -133,12 +133,12 @@ class LatestRequests(PerServerArrays):
         return bool(took_ms[is_busiest].mean() > OCCUPYING_TIMES * took_ms[~is_busiest].mean())
 
     def has_failed(self) -> Bools:
-        """bool[KEPT, N], the requests that have failed or were given up."""
+        """bool[REQUESTS_KEPT, N], the requests that have failed or were given up."""
         return (self._symptoms & ((1 << FAILURES.stop) - 1)) > 0
 
     def is_filled(self) -> Bools:
-        """bool[KEPT, N], the places that have a request."""
-        return np.asarray(np.arange(KEPT)[:, None] < self.count)
+        """bool[REQUESTS_KEPT, N], the places that have a request."""
+        return np.asarray(np.arange(REQUESTS_KEPT)[:, None] < self.count)
 
 
 def _within(rows: Bools, part: Bools) -> Bools:

@@ -1,7 +1,5 @@
 """Judges servers by their single requests: adds them up to intervals, and follows the faults in these."""
 
-from __future__ import annotations
-
 import copy
 from dataclasses import replace
 from typing import NamedTuple
@@ -25,7 +23,7 @@ from metrics.small_arrays import has_any, indices_of
 CLEARLY_SLOW_TIMES = 2.5  # the peers' usual duration, which few of their own requests exceed
 REFUSED_MS = 1000.0  # a try that fails sooner without an answer found no process
 BAD_GATEWAY = 502  # some logs have that in its place
-WAITED = 0.5  # part of a silence for which the next request must have waited, or the server just got none
+WAITED_SHARE_MIN = 0.5  # part of a silence for which the next request must have waited, or the server just got none
 # Requests still show a fault if their share of bad ones exceeds this multiple of the peers', plus that.
 SHOWING_TIMES, SHOWING_MORE = 1.4, 0.025
 
@@ -242,7 +240,9 @@ class RequestModel:
                 continue
             del self._open[key]
             waited_s = requests.took_ms[server_rows[0]] / 1000.0 if server_rows.size else 0.0
-            if symptom is not Symptom.SILENT or waited_s >= WAITED * (state.fault.until_s - state.fault.since_s):
+            if symptom is not Symptom.SILENT or waited_s >= WAITED_SHARE_MIN * (
+                state.fault.until_s - state.fault.since_s
+            ):
                 ended.append(state.fault)
         return ended
 

@@ -9,8 +9,8 @@ from metrics.fleet.requests.table import NETWORK_BITS, Bools, ByServer, Indices,
 from metrics.observation import Floats
 from metrics.small_arrays import has_any, indices_of
 
-BRIEF = 0.25  # of a stop: the most that the answer before it took, and the least that a request waited in it
-RELEASE = 0.5  # of a stop, within which its waiting requests are answered afterwards
+BRIEF_SHARE = 0.25  # of a stop: the most that the answer before it took, and the least that a request waited in it
+RELEASE_SHARE = 0.5  # of a stop, within which its waiting requests are answered afterwards
 
 
 class Pauses(PerServerArrays):
@@ -40,13 +40,14 @@ class Pauses(PerServerArrays):
         took_s = np.fmax(requests.took_ms[by_server.order], 0.0) / 1000.0
         gap_s = at_s - shifted(at_s, first, from_s - self.starts.idle_s[answering])
 
-        is_sudden = shifted(took_s, first, self._last_took_s[answering]) < BRIEF * gap_s
-        waited_long = is_late & (requests.took_ms > 1000.0 * BRIEF * STOP_MIN_S)
+        is_sudden = shifted(took_s, first, self._last_took_s[answering]) < BRIEF_SHARE * gap_s
+        waited_long = is_late & (requests.took_ms > 1000.0 * BRIEF_SHARE * STOP_MIN_S)
         may_have_stopped = np.bincount(requests.server[waited_long], minlength=len(group)) >= WAITING_MIN
         gap_indices = indices_of((gap_s > STOP_MIN_S) & is_sudden)
         gap_indices = gap_indices[may_have_stopped[by_server.server[gap_indices]]]
         gap_indices = gap_indices[
-            at_s.take(gap_indices + WAITING_MIN - 1, mode="clip") - at_s[gap_indices] <= RELEASE * gap_s[gap_indices]
+            at_s.take(gap_indices + WAITING_MIN - 1, mode="clip") - at_s[gap_indices]
+            <= RELEASE_SHARE * gap_s[gap_indices]
         ]
         stops = []
         for gap_index in gap_indices.tolist():
@@ -64,7 +65,7 @@ class Pauses(PerServerArrays):
         if restarts.size:
             self.starts.note_pause(requests.server[restarts].astype(np.intp), to_s - requests.at_s[restarts])
         self.starts.idle_s[answering] = to_s - at_s[last]
-        if (idle := answering[self.starts.idle_s[answering] > PAUSE_S * BRIEF]).size:
+        if (idle := answering[self.starts.idle_s[answering] > PAUSE_S * BRIEF_SHARE]).size:
             self.starts.missed[idle] = _missed_since(requests, idle, to_s - self.starts.idle_s[idle], to_s, group)
         self._last_took_s[answering] = took_s[last]
         return stops
@@ -141,8 +142,8 @@ def _oldest_in_stop(gap_s: float, after_s: Floats, took_s: Floats, is_late: Bool
 
     That request may have blocked a single worker. So it must be late too: its route must not explain its duration.
     """
-    waited_s = (took_s - after_s) * (after_s <= RELEASE * gap_s)
+    waited_s = (took_s - after_s) * (after_s <= RELEASE_SHARE * gap_s)
     longest = waited_s.argmax()
-    waiting = np.count_nonzero(is_late & (waited_s >= BRIEF * gap_s))
-    is_stop = waiting >= WAITING_MIN and is_late[longest] and waited_s[longest] <= (1.0 + RELEASE) * gap_s
+    waiting = np.count_nonzero(is_late & (waited_s >= BRIEF_SHARE * gap_s))
+    is_stop = waiting >= WAITING_MIN and is_late[longest] and waited_s[longest] <= (1.0 + RELEASE_SHARE) * gap_s
     return int(longest) if is_stop else None

@@ -29,7 +29,7 @@ from metrics.observation import Bools, Floats, Indices, NodeId, PerNode
 
 MACHINE_TIMES = 5.0  # the peers' duration, which a slower machine stays below
 CACHE_WAIT_S = 300.0  # for which slowness on only some routes may be a cache that fills
-LARGE = 0.2  # a share, a suspicion or a lag that is beyond everyday differences
+LARGE_EFFECT = 0.2  # a share, a suspicion or a lag that is beyond everyday differences
 CONFIRMED_S = 120.0  # with which the evidence for a proven fault fades, unless new requests confirm it
 JOINED_REQUESTS = 100.0  # of its peers before its first, from which a server has joined later
 _STUCK = ROWS  # a further row of sums
@@ -91,7 +91,9 @@ class Examination:
     """
 
     def __init__(self, kind: Symptom, nodes: Sequence[NodeId], group: Indices, seconds: float) -> None:
-        self.kind, self.group, self._seconds = kind, group, seconds
+        self.kind = kind
+        self.group = group
+        self._seconds = seconds
         self.detector = _ConfirmingDetector([kind, *_SHOWN_BY.get(kind, ())])
         self.detector.regroup(np.full(len(nodes), -1), group, group)
         self.totals = np.zeros((ROWS, len(nodes)))
@@ -123,7 +125,9 @@ class Examination:
 
     def add(self, scrapes: Scrapes, row: int, standing: Standing) -> None:
         """Take in the interval at this index."""
-        server, detector, sums = self._server, self.detector, np.full((ROWS + 1, len(self._server)), np.nan)
+        server = self._server
+        detector = self.detector
+        sums = np.full((ROWS + 1, len(self._server)), np.nan)
         sums[:ROWS, self._places] = scrapes.sums[row][:, self._columns]
         has_data = np.bincount(server, np.isfinite(sums[Sum.REQUESTS]), len(self.group)) > 0.0
         if not (has_data.any() or self._requests.any()):
@@ -134,7 +138,8 @@ class Examination:
             takes_part &= ~self._note_starts(standing)
             self._add_durations(sums, scrapes, row, standing.tolerated_s[server])
         sums = np.where(takes_part[server] & (sums[Sum.REQUESTS] > 0.0) & np.isfinite(sums), sums, 0.0)
-        suspicion, weights = detector.suspicion(), takes_part.astype(np.float64)
+        suspicion = detector.suspicion()
+        weights = takes_part.astype(np.float64)
         interval = Interval(self._seconds, self.group, server, self._route, sums[:ROWS], sums[:ROWS], weights=weights)
         stuck = sums_by(server, sums[_STUCK:], len(self.group))[0]
         detector.add(interval._replace(unit_s=1.0, tolerated=standing.tolerated_s, stuck=stuck))
@@ -149,7 +154,9 @@ class Examination:
         )
         peers = sums_by(self._route_group, sums, len(server))[:, self._route_group] - sums
         expected = peers * (sums[Sum.REQUESTS] / np.maximum(peers[Sum.REQUESTS], WEIGHT_MIN))
-        begins = (suspicion < LARGE) & (detector.suspicion() >= LARGE)  # what came before would dilute the figures
+        begins = (suspicion < LARGE_EFFECT) & (
+            detector.suspicion() >= LARGE_EFFECT
+        )  # what came before would dilute the figures
         self._latest *= np.exp(-self._seconds / RECENT_S) * ~begins[server]
         self._latest += np.array([sums, expected]) * (peers[Sum.REQUESTS] > WEIGHT_MIN)
         quick_requests = self._latest[:, Sum.REQUESTS] - self._latest[:, Symptom.SLOW]
@@ -195,7 +202,9 @@ class Examination:
 
     def _has_large_fault(self) -> Bools:
         """bool[H, pairs], the proofs that count on a single route."""
-        return np.asarray(self._of_routes.scores.is_proven.all(axis=0) & (self._of_routes.hypotheses.size >= LARGE))
+        return np.asarray(
+            self._of_routes.scores.is_proven.all(axis=0) & (self._of_routes.hypotheses.size >= LARGE_EFFECT)
+        )
 
     def _note_starts(self, standing: Standing) -> Bools:
         """Return bool[N], the servers that warm up."""
@@ -209,9 +218,11 @@ class Examination:
 
     def _add_durations(self, sums: Floats, scrapes: Scrapes, row: int, tolerated_s: Floats) -> None:
         """Fill in the rows that follow from the histograms."""
-        route_rows, columns = self._places, self._columns
+        route_rows = self._places
+        columns = self._columns
         histograms = Histograms.of(scrapes.upto[row, columns], scrapes.bounds_s, self._route_group[route_rows])
-        durations_s, requests = histograms.durations(scrapes.took_s[row, columns]), histograms.requests
+        durations_s = histograms.durations(scrapes.took_s[row, columns])
+        requests = histograms.requests
         peers_s, usual_s = self.detector.usual_durations(self.group, self._server, self._route)[:, route_rows]
         sums[Sum.REQUESTS, route_rows] = sums[Sum.TIMED, route_rows] = requests.sum(axis=1)
         sums[Sum.LOG_DURATION, route_rows] = (requests * np.log(durations_s)).sum(axis=1)
@@ -235,7 +246,8 @@ class Examination:
     def _judge_routes(self, sums: Floats, weights: Floats) -> None:
         (source_row, symptom), route_sums = _ON_A_ROUTE[self.kind], np.zeros_like(sums[:ROWS])
         route_sums[[Sum.REQUESTS, symptom]] = sums[[Sum.REQUESTS, source_row]]
-        pairs, no_routes = np.arange(len(weights)), np.full(len(weights), NO_ROUTE)
+        pairs = np.arange(len(weights))
+        no_routes = np.full(len(weights), NO_ROUTE)
         self._of_routes.add(
             Interval(self._seconds, self._route_group, pairs, no_routes, route_sums, route_sums, weights=weights)
         )
@@ -244,7 +256,8 @@ class Examination:
         """The fault that the hypothesis at this index shows on all routes together."""
         symptom = Symptom(self.detector.hypotheses.symptom[row])
         proof = self.detector.proof(row, server)
-        latest, routes = self._latest[..., self._server == server], self._route[self._server == server]
+        latest = self._latest[..., self._server == server]
+        routes = self._route[self._server == server]
         surplus = np.subtract(*latest[:, Sum.LOG_DURATION if symptom is Symptom.SLOW else symptom]).clip(min=0.0)
         worst = surplus.argmax()
         requests = latest[0, Sum.REQUESTS] + TINY
@@ -260,7 +273,8 @@ class Examination:
 
     def _share_of_healthy(self, server: int, symptom: Symptom) -> float:
         """The latest share at its healthy peers if others have a fault too, as these were peers at first; else NaN."""
-        is_peer, has_fault = self.group == self.group[server], self.detector.is_proven.any(axis=0)
+        is_peer = self.group == self.group[server]
+        has_fault = self.detector.is_proven.any(axis=0)
         sums = self._latest[0][:, (is_peer & ~has_fault)[self._server]].sum(axis=1)
         is_known = np.count_nonzero(is_peer & has_fault) > 1 and sums[Sum.REQUESTS] > 0.0
         return float(sums[symptom] / sums[Sum.REQUESTS]) if is_known else np.nan
@@ -271,17 +285,19 @@ class Examination:
         proof = self._of_routes.proof(row, pair)
         symptom = Symptom.LATE if self.kind is Symptom.SLOW else self.kind
         latest = self._latest[..., self._server == server].sum(axis=2)
-        shares, route = latest[:, symptom] / (latest[0, Sum.REQUESTS] + TINY), [*self._routes][self._route[pair]]
+        shares = latest[:, symptom] / (latest[0, Sum.REQUESTS] + TINY)
+        route = [*self._routes][self._route[pair]]
         return Fault(server, symptom, proof._replace(overall=tuple(shares.tolist())), route, proof.shares)
 
     def _excuse_of_slowness(self, server: int, excuse: Excuse | None, latest: Floats, age_s: float) -> Excuse | None:
         """The detector's excuse, corrected by the age of the server and by the pattern of its `latest` routes."""
-        requests, lag = latest[0, Sum.REQUESTS], np.subtract(*latest[:, Sum.LOG_DURATION])
+        requests = latest[0, Sum.REQUESTS]
+        lag = np.subtract(*latest[:, Sum.LOG_DURATION])
         times = self.detector.recent_lags.times()[server]
         if excuse is Excuse.ALWAYS_SLOWER and self._missed[server] >= JOINED_REQUESTS and times > MACHINE_TIMES:
             return None  # it has joined later, and may have had its fault from the start
         if excuse is not None or not self.detector.recent_lags.is_like_cold_cache()[server]:
             return excuse
-        has_quick_route = ((requests >= LARGE * requests.mean()) & (lag < np.log(SLOW_TIMES) * requests)).any()
+        has_quick_route = ((requests >= LARGE_EFFECT * requests.mean()) & (lag < np.log(SLOW_TIMES) * requests)).any()
         is_cold = has_quick_route and len(requests) > 1 and age_s < CACHE_WAIT_S
         return Excuse.COLD_CACHE if is_cold and self._has_warm_up[server] else None

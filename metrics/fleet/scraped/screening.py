@@ -8,7 +8,7 @@ import numpy as np
 from metrics.fleet.statistics import middle_of_others, sum_of_others
 from metrics.observation import Bools, Floats, Indices, PerNode
 
-DEVIATIONS = 4.0  # by which a count of bad requests may differ by chance
+NOISE_DEVIATIONS = 4.0  # by which a count of bad requests may differ by chance
 WORSE_PART = 0.2  # of `worse_by`
 ROUTE_RATE = 0.25  # bad requests a second, which may be a whole route of a busy server
 MEAN_TIMES = 1.2
@@ -25,7 +25,7 @@ def surplus(bad: Floats, total: Floats, group: Indices, worse_by: PerNode, windo
     share = np.minimum(peers_bad / np.maximum(peers_total, 1.0), 1.0)
     usual = total * share
     least = np.minimum(WORSE_PART * worse_by * total, np.maximum(usual / 2.0, ROUTE_RATE * window_s))
-    by_chance = DEVIATIONS * np.sqrt(usual * (1.0 - share) + 1.0)
+    by_chance = NOISE_DEVIATIONS * np.sqrt(usual * (1.0 - share) + 1.0)
     return np.asarray((bad - usual) * (peers_total > 0.0) / np.maximum(least, by_chance))
 
 

@@ -38,7 +38,7 @@ PROXY_SHARE = 0.9  # an address that sends more is a proxy in front of many clie
 CALM_MIN = 30.0  # requests that show the usual mix
 RECENT_MIN = 0.01  # a single request has faded to this after 45 s
 RECENT_SHARE_MIN = 0.5  # of the usual mix, which must still be requested
-FADED = 0.005  # a kind with fewer latest and calm requests is forgotten
+WEIGHT_MIN = 0.005  # a kind with fewer latest and calm requests is forgotten
 _KINDS_A_SERVICE = 1 << 32
 _OF_USERS, _OF_HEAVY_CLIENT, _LONG_LIVED = range(3)
 _SORTS = 4
@@ -101,7 +101,7 @@ class RequestMixes:
         for memory, kept_s, learns in ((self._calm, LATELY_S, is_ordinary), (self._last_hour, HOUR_S, is_calm)):
             kinds = learns[service]
             memory[:, kinds] = memory[:, kinds] * np.exp(-length_s / kept_s) + self._new[:, kinds]
-        self._keep((self._calm[_COUNT] >= FADED) | (self._latest[_COUNT] >= FADED))
+        self._keep((self._calm[_COUNT] >= WEIGHT_MIN) | (self._latest[_COUNT] >= WEIGHT_MIN))
 
     def _usual_mix(self) -> tuple[Floats, Bools]:
         """Return each kind's share of the usual mix, and bool[S], whether enough of that mix is still requested."""

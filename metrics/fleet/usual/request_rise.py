@@ -12,7 +12,7 @@ from metrics.fleet.usual.periods import ALIKE_TIMES, LATELY_S
 LATEST_S = 60.0  # time constant of the figures since a rise
 ONSET_S = 180.0  # within which the requests must have risen as well
 RISE_MIN = 0.15  # of the earlier requests; the time of day adds far less within `ONSET_S`
-DEVIATIONS = 3.5  # of chance, which is high because every sample of the onset is a further test
+NOISE_DEVIATIONS = 3.5  # of chance, which is high because every sample of the onset is a further test
 FOLLOW_S = 1200.0  # time constant with which the earlier requests follow the time of day during a rise
 ORDINARY_S = 1800.0  # after which a rise is ordinary traffic, if the service is not slow for that load
 EXPENSIVE_MS = 3000.0  # if each additional request would have to take longer, the others are slow too
@@ -85,7 +85,7 @@ class RequestRise:
 
     def _is_clear(self, extra_rate: float, measured_s: float) -> bool:
         variance = max(self.before_rate, 1.0 / self.before_s) * (1.0 / measured_s + 1.0 / self.before_s)
-        return extra_rate > max(RISE_MIN * self.before_rate, DEVIATIONS * math.sqrt(variance))
+        return extra_rate > max(RISE_MIN * self.before_rate, NOISE_DEVIATIONS * math.sqrt(variance))
 
     def _has_ended(self) -> bool:
         """Whether the additional requests have gone, or no longer go together with the response time."""

@@ -18,8 +18,8 @@ import numpy as np
 from state.action import IsolateNode, Reply
 from state.governor_inputs import Draft, NodeView, known
 from state.machine.event import EventKind
-from state.nodes.capacity.room import WORSE
-from state.nodes.evidence.workload import FEWER, IDLE_MAX, MAY_QUEUE, Workload
+from state.nodes.capacity.room import NOTICEABLE_RATIO
+from state.nodes.evidence.workload import EVEN_SHARE_MIN, IDLE_MAX, MAY_QUEUE, Workload
 from state.nodes.guards import guards
 from state.nodes.guards.candidate import Candidate, Origin, Situation
 from state.nodes.guards.guards import Guard
@@ -87,7 +87,7 @@ class Precautions:
         if guards.forbid(replace(drain, reduction=Reduction(SHARE_MAX, *fault)), ignoring={Guard.CAPACITY}):
             return
         share = situation.capacity.best_share(draft, view, drain.index, SHARE_MAX).share
-        if share < FEWER:
+        if share < EVEN_SHARE_MIN:
             _take(draft, drain.server, share, fault.signal, test_s)
             self._tested_s[drain.server] = draft.now_s
 
@@ -126,7 +126,7 @@ def end_in_surge(draft: Draft, view: NodeView, workload: Workload) -> None:
         usual = workload.usual(peers)
         if latest is None or usual is None or not workload.is_surging(group):
             continue
-        if latest.open > IDLE_MAX and latest.duration_s > WORSE * usual.duration_s:
+        if latest.open > IDLE_MAX and latest.duration_s > NOTICEABLE_RATIO * usual.duration_s:
             draft.record(EventKind.PRECAUTION_ENDED, node=node, reason="the service gets more requests than usual")
             draft.act(IsolateNode(precaution.key, node, 0.0, weight_share=precaution.weight_share, is_precaution=True))
 

@@ -28,7 +28,7 @@ from state.nodes.evidence.session_price import Sessions, measure_sessions
 from state.nodes.guards import guards
 from state.nodes.guards.candidate import Candidate, Origin, Situation
 from state.nodes.guards.guards import Guard
-from state.nodes.reduction import RECOVERED, Recovery
+from state.nodes.reduction import RECOVERED_EXCESS_MAX, Recovery
 
 RETRY_S = 30.0  # after an attempt without effect
 WITH_SESSIONS = "its sessions had stayed with it, and can move now"
@@ -129,7 +129,7 @@ def recovery_by_sessions(view: NodeView, node: NodeId, record: NodeRecord, own_f
     if remaining is None or remaining.bad < FAILURES_MIN or record.baseline is None:
         return None
     usual_share = record.baseline.peers.failure_share if record.baseline.peers else 0.0
-    return Recovery(remaining.requests, remaining.share, usual_share + RECOVERED * (record.harm or 0.0))
+    return Recovery(remaining.requests, remaining.share, usual_share + RECOVERED_EXCESS_MAX * (record.harm or 0.0))
 
 
 def _is_for_own_fault(record: NodeRecord) -> bool:

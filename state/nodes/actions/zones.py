@@ -40,7 +40,9 @@ class ZoneShifts:
 
     def propose(self) -> None:
         """Start to leave each bad zone that can be left, or request approval of that."""
-        modes, state, view = {self.policy.mode, Mode(self.policy.zone_mode)}, self.draft.state, self.part.view
+        modes = {self.policy.mode, Mode(self.policy.zone_mode)}
+        state = self.draft.state
+        view = self.part.view
         for cluster in () if Mode.OBSERVE in modes else self.evidence.bad_clusters(self.part):
             zone = view.topology.clusters[cluster]
             if zone in state.zones or zone in state.requests or zone in state.exemptions:
@@ -61,7 +63,8 @@ class ZoneShifts:
 
     def start(self, zone: str, actor: Actor) -> bool:
         """Start to leave a zone; returns False if it is no longer bad, or if the others cannot take its requests."""
-        view, first = self.part.view, next(self._steps(zone), None)
+        view = self.part.view
+        first = next(self._steps(zone), None)
         if first is not None:
             self.draft.record(
                 EventKind.ZONE_SHIFT_STARTED,
@@ -76,12 +79,15 @@ class ZoneShifts:
 
     def advance(self) -> Iterator[tuple[int, Reduction]]:
         """End the shifts of zones that have recovered, and yield the nodes of the others that may be reduced now."""
-        draft, part, budget = self.draft, self.part, self.budget
+        draft = self.draft
+        part = self.part
+        budget = self.budget
         is_due = self.evidence.changes.quiet_s(part.name) >= reduction.settling_s(part.view, self.evidence.tick_s)
         for zone, shift in sorted(draft.state.zones.items()):
             if shift.service != part.journal_name:
                 continue
-            members, fault = self._members(zone), reduction.fault_of(shift)
+            members = self._members(zone)
+            fault = reduction.fault_of(shift)
             is_bad = members.any() and not reduction.recovery(part.view, members, part.of(~members), fault).is_proven
             before = np.count_nonzero(members & budget.reduced)
             least_s = max(self.policy.backoff_base_s, reduction.window_s(part.view, fault))
@@ -94,7 +100,10 @@ class ZoneShifts:
 
     def _steps(self, zone: str) -> Iterator[tuple[int, Reduction]]:
         """The nodes of a zone that can be reduced, while it is bad and half of the service is healthy."""
-        part, view, budget, detector = self.part, self.part.view, self.budget, self.evidence.detector
+        part = self.part
+        view = self.part.view
+        budget = self.budget
+        detector = self.evidence.detector
         members = self._members(zone) & view.active & ~budget.out
         healthy = part.of(
             detector.assessed_nodes & ~detector.looking_bad & ~self.evidence.in_bad_cluster(view) & ~members

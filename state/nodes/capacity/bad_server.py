@@ -1,4 +1,7 @@
-"""Estimates what a bad server does to its users, and how many requests each weight brings it."""
+"""Estimates what a bad server does to its users, and how many requests each weight brings it.
+
+Its queue is that of a peer in `forecast.py`, with the longer work that Little's law gives for its open requests.
+"""
 
 import math
 from dataclasses import dataclass
@@ -7,9 +10,9 @@ import numpy as np
 
 from metrics.fleet.account import PATIENCE_S
 from metrics.observation import Floats
-from state.nodes.capacity.forecast import Guesses
-from state.nodes.capacity.peers import RETRIED
-from state.nodes.evidence.workload import FEWER, Work
+from state.nodes.capacity.forecast import Posterior
+from state.nodes.capacity.peers import RETRY_SHARE
+from state.nodes.evidence.workload import EVEN_SHARE_MIN, Work
 
 FAULT_HORIZON_S = 80.0  # for which a fault is expected to last
 REQUESTS_KEPT = 30.0  # by which the server's work is known
@@ -19,7 +22,7 @@ PULL_MIN = 0.1  # `leastconn` may send it no request for a while, but will again
 
 @dataclass(slots=True)
 class BadServer:
-    """What is known of a bad server. The figures of its work are fading means.
+    """What is known of a bad server. The figures of its work are exponentially weighted moving averages.
 
     Attributes:
         share: the share of its usual requests that its weight should give it now.
@@ -48,20 +51,20 @@ class BadServer:
     @property
     def repeated(self) -> float:
         """The share of its errors that the balancer or the users send again."""
-        return 1.0 - self.noticed * (1.0 - RETRIED)
+        return 1.0 - self.noticed * (1.0 - RETRY_SHARE)
 
     @property
     def is_spared(self) -> bool:
         """Whether it answers, but its balancer sends it fewer requests unasked, as `leastconn` does if it is slow."""
-        return self.full_pull < FEWER and self.good > 0.0
+        return self.full_pull < EVEN_SHARE_MIN and self.good > 0.0
 
     def learn(self, work: Work, due_rate: float | None, passed_s: float) -> None:
         """Take in its latest work. Its share should give it `due_rate`, which is None until a new weight shows."""
-        fading = 1.0 - math.exp(-passed_s * max(work.started, work.ended, 1.0) / REQUESTS_KEPT)
-        self.open += fading * (work.open - self.open)
-        self.good += fading * (work.good_rate - self.good)
+        weight = 1.0 - math.exp(-passed_s * max(work.started, work.ended, 1.0) / REQUESTS_KEPT)
+        self.open += weight * (work.open - self.open)
+        self.good += weight * (work.good_rate - self.good)
         if due_rate:
-            self.pull += fading * (max(work.started / due_rate, PULL_MIN) - self.pull)
+            self.pull += weight * (max(work.started / due_rate, PULL_MIN) - self.pull)
             self.full_pull = self.pull if self.share == 1.0 else self.full_pull
         if work.duration_s < PATIENCE_S / 2.0 and passed_s < math.inf:  # later errors are timeouts in its queue
             expected_errors = passed_s * work.ended * max(self.failed, work.error_share / ERRORS_KEPT)
@@ -69,8 +72,8 @@ class BadServer:
 
     def learn_worst_wait(self, work: Work, length_s: float) -> None:
         """Take in its mean work in the last `length_s`. A lower weight hides how bad it is with all of its requests."""
-        by_chance = math.sqrt(2.0 * work.open + 2.0) / length_s
-        piling_up = max(0.0, work.started - work.ended - by_chance) / max(work.ended, 1e-3)
+        poisson_noise = math.sqrt(2.0 * work.open + 2.0) / length_s
+        piling_up = max(0.0, work.started - work.ended - poisson_noise) / max(work.ended, 1e-3)
         wait_s = work.duration_s + FAULT_HORIZON_S / 2.0 * piling_up
         self.worst_s = wait_s if self.share == 1.0 else max(self.worst_s, wait_s)
 
@@ -85,9 +88,9 @@ class BadServer:
         present = self.pull * self.share
         return np.asarray(np.interp(shares, (0.0, self.share, 1.0), (0.0, present, max(present, self.full_pull))))
 
-    def wait_cost_s(self, rates: Floats, peer: Guesses) -> Floats:
+    def wait_cost_s(self, rates: Floats, peer: Posterior) -> Floats:
         """Return the cost of the wait at these rates. It counts as a `peer` that needs longer for each request."""
         work_s = np.maximum(np.minimum(self.open, peer.workers) / max(self.good, 1e-3), peer.work_s)
-        slower = peer._replace(capacity=peer.workers / work_s, work_s=work_s, sharing=np.ones_like(work_s))
+        slower = peer._replace(capacity=peer.workers / work_s, work_s=work_s, pooled_servers=np.ones_like(work_s))
         expected_s = slower.expected_cost_s(rates * (1.0 - self.failed), self.open_now, FAULT_HORIZON_S)
         return np.asarray(np.minimum(expected_s, peer.cost_s(self.worst_s)))

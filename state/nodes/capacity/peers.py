@@ -1,4 +1,8 @@
-"""Derives from the recent work of a group how many requests its users send, and what its healthy servers can take."""
+"""Derives from the recent work of a group how many requests its users send, and what its healthy servers can take.
+
+The demand is a moving average. After a surge it is the highest mean of the latest windows that Poisson noise does not
+explain. The capacity comes from `forecast.py`, which is fitted to the peers that fill up first.
+"""
 
 from typing import NamedTuple
 
@@ -7,11 +11,11 @@ import numpy as np
 from metrics.fleet.account import PATIENCE_S
 from metrics.observation import Bools, Floats
 from state.nodes.capacity import forecast
-from state.nodes.capacity.forecast import WINDOWS_MIN, Guesses, Past
+from state.nodes.capacity.forecast import WINDOWS_MIN, Past, Posterior
 from state.nodes.evidence.queueing import MORE_DEVIATIONS
-from state.nodes.evidence.workload import FEWER, Work
+from state.nodes.evidence.workload import EVEN_SHARE_MIN, Work
 
-RETRIED = 0.3  # the share of failed requests that users are assumed to send again
+RETRY_SHARE = 0.3  # the share of failed requests that users are assumed to send again
 DEMAND_S = 45.0  # over which the demand is averaged, unless it has risen beyond chance
 HORIZON_S = 18.0  # for which an overload of the peers lasts until it is undone, besides two ticks to see it
 
@@ -20,7 +24,7 @@ class Peers(NamedTuple):
     """The forecast for the healthy servers of a group. Rates are requests a second of all of them together.
 
     Attributes:
-        guesses: those for one of the peers that fill up first.
+        posterior: the queueing models for one of the peers that fill up first.
         part: the part of the peers' requests that it gets.
         open_now: its open requests.
         cost_now_s: what a request there costs its user, as measured.
@@ -30,7 +34,7 @@ class Peers(NamedTuple):
         keep_clients: whether clients stay with their server. One peer then fills up first, which looks like a fault.
     """
 
-    guesses: Guesses
+    posterior: Posterior
     part: float
     open_now: float
     cost_now_s: float
@@ -41,16 +45,16 @@ class Peers(NamedTuple):
 
     def cost_s(self, rates: Floats) -> Floats:
         """Return what a request is expected to cost its user at each of these rates."""
-        return self.guesses.expected_cost_s(self.part * rates, self.open_now, self.horizon_s)
+        return self.posterior.expected_cost_s(self.part * rates, self.open_now, self.horizon_s)
 
-    def capacity(self, doubt: float) -> float:
-        """Return the rate that they can answer at least, except with the probability `doubt`."""
-        return self.guesses.least_capacity(doubt) / self.part
+    def capacity(self, quantile: float) -> float:
+        """Return this quantile of the rate that they can answer."""
+        return self.posterior.capacity_quantile(quantile) / self.part
 
     @property
     def probable_capacity(self) -> float:
         """The rate that they are as likely to answer as not."""
-        return self.capacity(doubt=0.5)
+        return self.capacity(quantile=0.5)
 
     @property
     def show_overload_clearly(self) -> bool:
@@ -84,15 +88,17 @@ class Group(NamedTuple):
         """Return the requests a second of users, without the second tries for a `repeated` share of errors."""
         started, _, errors, open_requests = self._recent[:, ::-1]
         is_given_up = open_requests > PATIENCE_S * started
-        second_tries = np.where(is_given_up, RETRIED * started, repeated * np.minimum(errors, started))
+        second_tries = np.where(is_given_up, RETRY_SHARE * started, repeated * np.minimum(errors, started))
         rates = np.nansum(started - second_tries * ~self.is_peer, axis=1)
         rates = rates[rates > 0.0] if rates.any() else np.array([1e-3])
         windows = np.arange(1, len(rates) + 1)
         means = rates.cumsum() / windows
         deviation = np.sqrt(means[-1] / windows / self.window_s)
-        least = means - MORE_DEVIATIONS * deviation
-        is_surge = least - deviation > means[-1]  # it fills only a part of these windows, so it is at least their mean
-        return float(max(means[-1], np.where(is_surge, means, least).max()))
+        lower_bounds = means - MORE_DEVIATIONS * deviation
+        is_surge = (
+            lower_bounds - deviation > means[-1]
+        )  # it fills only a part of these windows, so it is at lower_bounds their mean
+        return float(max(means[-1], np.where(is_surge, means, lower_bounds).max()))
 
     def peers(self, demand: float) -> Peers | None:
         """Return the forecast for the peers; None until enough of their work is known."""
@@ -100,18 +106,19 @@ class Group(NamedTuple):
         recent_rates = self._recent[0]
         is_recent = is_known[-len(recent_rates) :]
         rates = recent_rates.sum(axis=0, where=is_recent) / np.maximum(is_recent.sum(axis=0), 1)
-        by_chance = np.sqrt(rates.max() / (len(recent_rates) * self.window_s))
-        fills_first = (rates > 0.0) & (rates + by_chance >= FEWER * rates.max())  # by a higher weight, or by a hash
+        poisson_noise = np.sqrt(rates.max() / (len(recent_rates) * self.window_s))
+        fills_first = (rates > 0.0) & (
+            rates + poisson_noise >= EVEN_SHARE_MIN * rates.max()
+        )  # by a higher weight, or by a hash
         is_known &= fills_first
         servers = is_known.sum(axis=1)
         if np.count_nonzero(servers) < WINDOWS_MIN or not rates.any():
             return None
-        rate, ended, errors, open_requests = (
-            self.past.sum(axis=2, where=is_known)[:, servers > 0] / servers[servers > 0]
-        )
-        past = Past(rate, open_requests, servers[servers > 0], self.window_s).comparable()
+        has_data = servers > 0
+        rate, ended, errors, open_requests = self.past.sum(axis=2, where=is_known)[:, has_data] / servers[has_data]
+        past = Past(rate, open_requests, servers[has_data], self.window_s).comparable()
         return Peers(
-            guesses=forecast.fit(past, demand / self.size, self.request_limit),
+            posterior=forecast.fit(past, demand / self.size, self.request_limit),
             part=float(rates[fills_first].mean() / rates.sum()),
             open_now=float(open_requests[-1]),
             cost_now_s=Work(rate[-1], ended[-1], errors[-1], open_requests[-1]).harm_s,

@@ -1,5 +1,8 @@
 """Says how many of a server's requests its peers have room for. Every action that moves requests asks for this.
 
+The peers may be filled up to `UTILISATION_MAX` of a low quantile of their estimated capacity. While their load is
+unknown, their requests may only rise by a small share.
+
 Source: docs/capacity.md.
 """
 
@@ -11,14 +14,14 @@ from typing import NamedTuple
 import numpy as np
 
 from metrics.observation import Bools, Floats
-from state.nodes.capacity.peers import RETRIED, Peers
+from state.nodes.capacity.peers import RETRY_SHARE, Peers
 from state.nodes.isolation import ROUNDING
 
-BUSY_MAX = 0.9  # the part of their capacity up to which peers are given more requests
-DOUBT = 0.25  # the probability with which their capacity may be lower than IACE assumes for that
-DOUBT_FOR_GOOD = 0.1  # that probability if IACE would see an overload late, or could not undo it
+UTILISATION_MAX = 0.9  # the share of their capacity up to which peers are given more requests
+CAPACITY_QUANTILE = 0.25  # of their estimated capacity, on which IACE relies
+CAUTIOUS_QUANTILE = 0.1  # replaces it if IACE would see an overload late, or could not undo it
 MANY_OPEN = 32.0  # requests of a server, from which it shows no queue until it is full
-WORSE = 1.25  # the ratio of two costs that users notice
+NOTICEABLE_RATIO = 1.25  # the ratio of two costs that users notice
 # With unknown load, the part by which the peers' requests may rise.
 RISE_MIN = 0.05
 RISE_USUAL = 0.12
@@ -63,19 +66,25 @@ UNLIMITED = Room(Limit.NONE, 0.0, 0.0, 0.0)
 
 def by_forecast(peers: Peers, rates: Floats, costs_s: Floats, present_rate: float) -> Room:
     """Return the room of peers that get these rates, at these costs, if the server has each of `SHARES`."""
-    for_good = _lowest_share(rates <= BUSY_MAX * peers.capacity(DOUBT_FOR_GOOD))
-    needed = _lowest_share(rates <= BUSY_MAX * peers.capacity(DOUBT)) if peers.is_seen_promptly else for_good
-    if peers.open_now > MANY_OPEN and peers.capacity(1.0 - DOUBT) > WORSE * peers.capacity(DOUBT):
+    for_good = _lowest_share(rates <= UTILISATION_MAX * peers.capacity(CAUTIOUS_QUANTILE))
+    needed = (
+        _lowest_share(rates <= UTILISATION_MAX * peers.capacity(CAPACITY_QUANTILE))
+        if peers.is_seen_promptly
+        else for_good
+    )
+    if peers.open_now > MANY_OPEN and peers.capacity(1.0 - CAPACITY_QUANTILE) > NOTICEABLE_RATIO * peers.capacity(
+        CAPACITY_QUANTILE
+    ):
         # Their load is as good as unknown, and only a step can show it.
         needed = min(needed, _lowest_share(rates <= (1.0 + RISE_USUAL) * present_rate))
-    unnoticed = max(for_good, _lowest_share(costs_s <= WORSE * costs_s[-1]))
+    unnoticed = max(for_good, _lowest_share(costs_s <= NOTICEABLE_RATIO * costs_s[-1]))
     return _with_queues(needed, for_good, unnoticed)
 
 
 def lasting(rooms: Sequence[Room]) -> Room:
     """Return the room that most of these forecasts agree on. A quiet moment is no room."""
     shares = np.array([room[1:] for room in rooms])
-    return _with_queues(*np.quantile(shares, 1.0 - DOUBT, axis=0, method="higher").tolist())
+    return _with_queues(*np.quantile(shares, 1.0 - CAPACITY_QUANTILE, axis=0, method="higher").tolist())
 
 
 def with_unknown_load(
@@ -98,7 +107,7 @@ def with_unknown_load(
         rise = float(np.interp(failed, list(RISE_BY_FAILED_SHARE), list(RISE_BY_FAILED_SHARE.values())))
 
     def needed(rise: float) -> float:
-        share = (1.0 + missing - rise * peers) / (1.0 - RETRIED * (failed or 0.0))
+        share = (1.0 + missing - rise * peers) / (1.0 - RETRY_SHARE * (failed or 0.0))
         return float(np.clip(math.ceil(100.0 * share - ROUNDING) / 100.0, 0.0, 1.0))
 
     for_good = needed(min(rise, RISE_USUAL))

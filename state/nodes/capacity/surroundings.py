@@ -18,7 +18,7 @@ from state.nodes.capacity.peers import Group
 from state.nodes.capacity.room import Room
 from state.nodes.evidence.evidence import Evidence
 from state.nodes.evidence.workload import (
-    FEWER,
+    EVEN_SHARE_MIN,
     HARM_TIMES,
     MEMORY_MAX_S,
     USELESS_ERRORS,
@@ -109,7 +109,7 @@ class Surroundings:
         if usual is None or not usual.carried_rate or not self._members[topology.service_of == service].all():
             return False
         rate = workload.busiest_rate(self.peers, self._members)
-        return rate <= room.BUSY_MAX * usual.carried_rate and workload.above_quiet(self.peers) <= HARM_TIMES
+        return rate <= room.UTILISATION_MAX * usual.carried_rate and workload.above_quiet(self.peers) <= HARM_TIMES
 
     @cached_property
     def work(self) -> Work | None:
@@ -160,7 +160,9 @@ class Surroundings:
         peer = self.evidence.workload.typical(self.peers)
         if work is None or peer is None or self.usual is None or self.view.keeps_clients(self.node):
             return False
-        is_no_client = peer.started < FEWER * self.usual.started or work.good_rate < FEWER * peer.good_rate
+        is_no_client = (
+            peer.started < EVEN_SHARE_MIN * self.usual.started or work.good_rate < EVEN_SHARE_MIN * peer.good_rate
+        )
         return is_no_client and work.error_share >= USELESS_ERRORS and work.started > HARM_TIMES * peer.started
 
     @property

@@ -9,8 +9,8 @@ from state.nodes.capacity import share_choice
 from state.nodes.capacity.bad_server import BadServer
 from state.nodes.capacity.forecast import WINDOWS_MIN
 from state.nodes.capacity.peers import DEMAND_S, Group
-from state.nodes.capacity.room import WORSE, lasting
-from state.nodes.capacity.share_choice import Outlook
+from state.nodes.capacity.room import NOTICEABLE_RATIO, lasting
+from state.nodes.capacity.share_choice import CostCurve
 from state.nodes.capacity.surroundings import Surroundings
 from state.nodes.evidence.workload import USELESS_ERRORS, Work, noticed_share
 
@@ -29,8 +29,8 @@ class TrackedServer:
 
     def __init__(self, server: Surroundings) -> None:
         self._bad = BadServer(server.share, failed=server.recorded_error_share)
-        self._outlook: Outlook | None = None
-        self._recent: dict[float, Outlook] = {}  # the forecasts, by their time
+        self._curve: CostCurve | None = None
+        self._recent: dict[float, CostCurve] = {}  # the forecasts, by their time
         self._with_slow_clients = server.odd_peers if server.judged_error_share >= USELESS_ERRORS else []
         self._changed_s = -math.inf if server.share == 1.0 else server.draft.now_s
         self._full_demand = 0.0
@@ -41,22 +41,25 @@ class TrackedServer:
         self.held_until_s = self._undone_s + HOLD_S
         self.peers_before_s = server.usual.harm_s if server.usual else 0.0
         if baseline := server.isolation and server.isolation.baseline:
-            bad_server, peer = baseline.server, baseline.peers
+            bad_server = baseline.server
+            peer = baseline.peers
             self._bad.open = bad_server.open or 0.0
             self._bad.good = bad_server.rate * (1.0 - self._bad.failed)
             self._bad.worst_s = self._bad.open / max(bad_server.rate, 1e-3)
             if peer is not None and peer.open is not None:
                 self.peers_before_s = Work(peer.rate, peer.rate, peer.rate * peer.failure_share, peer.open).harm_s
 
-    def outlook(self, server: Surroundings) -> Outlook | None:
+    def curve(self, server: Surroundings) -> CostCurve | None:
         """Return the forecast, which is renewed after a third of a window, or in a surge; None without one."""
-        bad, now_s, workload = self._bad, server.draft.now_s, server.evidence.workload
+        bad = self._bad
+        now_s = server.draft.now_s
+        workload = server.evidence.workload
         if server.share != bad.share:
             self._changed_s = min(now_s, self.seen_s + workload.window_s / 2.0)
             self.held_until_s = max(self.held_until_s, self._changed_s + workload.window_s / 2.0)
             bad.share = server.share
         elif now_s - self.seen_s < workload.window_s / WINDOWS_MIN and (now_s == self.seen_s or not server.is_surging):
-            return self._outlook
+            return self._curve
         group = server.group(self._with_slow_clients)
         bad.open_now = server.work.open if server.work else 0.0
         if bad.share:
@@ -67,14 +70,14 @@ class TrackedServer:
         elif not workload.sees_arrivals and now_s - self._changed_s < DEMAND_S + workload.window_s:
             demand = max(demand, self._full_demand)  # the windows lack the requests that have piled up at the server
         self.seen_s = now_s
-        self._outlook = share_choice.outlook(bad, group, demand)
+        self._curve = share_choice.cost_curve(bad, group, demand)
         # The end of an overload looks like room. So does a lull among clients who stay with their server.
         lasts_s = DEMAND_S if self.was_undone(now_s) or server.view.keeps_clients(server.node) else HOLD_S
         self._recent = {at_s: earlier for at_s, earlier in self._recent.items() if now_s - at_s < lasts_s}
-        if self._outlook is not None:
-            self._recent[now_s] = self._outlook
-            self._outlook = self._outlook._replace(room=lasting([earlier.room for earlier in self._recent.values()]))
-        return self._outlook
+        if self._curve is not None:
+            self._recent[now_s] = self._curve
+            self._curve = self._curve._replace(room=lasting([earlier.room for earlier in self._recent.values()]))
+        return self._curve
 
     @property
     def is_useless(self) -> bool:
@@ -84,16 +87,16 @@ class TrackedServer:
     @property
     def is_demand_rising(self) -> bool:
         """Whether the latest forecast is for clearly more requests than the other recent ones."""
-        rates = [outlook.peers_rates[0] for outlook in self._recent.values()]
-        return bool(rates[-1] > WORSE * np.median(rates))
+        rates = [curve.peers_rates[0] for curve in self._recent.values()]
+        return bool(rates[-1] > NOTICEABLE_RATIO * np.median(rates))
 
     @property
     def has_overloaded_peers(self) -> bool:
         """Whether the latest two forecasts show an overload. A single one may be a queue by chance."""
         latest = list(self._recent.values())[-2:]
-        return all(share_choice.is_overloaded(outlook, self.peers_before_s) for outlook in latest)
+        return all(share_choice.is_overloaded(curve, self.peers_before_s) for curve in latest)
 
-    def steady(self, latest: Outlook) -> Outlook:
+    def steady(self, latest: CostCurve) -> CostCurve:
         """Return the `latest` forecast with the costs that the recent ones agree on."""
         return latest._replace(costs_s=share_choice.steady_costs_s(list(self._recent.values())))
 
@@ -107,7 +110,9 @@ class TrackedServer:
         self.held_until_s = now_s + HOLD_S
 
     def _learn(self, server: Surroundings, work: Work, group: Group) -> None:
-        bad, now_s, workload = self._bad, server.draft.now_s, server.evidence.workload
+        bad = self._bad
+        now_s = server.draft.now_s
+        workload = server.evidence.workload
         has_settled = now_s - self._changed_s > group.window_s
         due_rate = bad.share * float(np.nansum(group.past[0, -1])) / group.size
         bad.learn(work, due_rate if has_settled else None, now_s - self.seen_s)

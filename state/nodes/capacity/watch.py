@@ -28,9 +28,9 @@ from state.machine.return_causes import ReturnCause
 from state.machine.server_machine import Stage
 from state.nodes.capacity import share_choice
 from state.nodes.capacity.bad_server import FAULT_HORIZON_S, BadServer
-from state.nodes.capacity.peers import HORIZON_S, RETRIED
-from state.nodes.capacity.room import SHARES, UNLIMITED, WORSE, Limit, Room
-from state.nodes.capacity.share_choice import CHANGE_PRICE, FULL, PRESENT, Outlook
+from state.nodes.capacity.peers import HORIZON_S, RETRY_SHARE
+from state.nodes.capacity.room import NOTICEABLE_RATIO, SHARES, UNLIMITED, Limit, Room
+from state.nodes.capacity.share_choice import CHANGE_PENALTY, FULL, PRESENT, CostCurve
 from state.nodes.capacity.surroundings import Surroundings
 from state.nodes.capacity.tracking import TrackedServer
 from state.nodes.evidence.evidence import Evidence
@@ -95,18 +95,18 @@ class CapacityWatch:
             return UNLIMITED
         if server.usual is not None:
             group = server.group()
-            if outlook := share_choice.outlook(BadServer(), group, group.demand(RETRIED)):
-                return outlook.room
+            if curve := share_choice.cost_curve(BadServer(), group, group.demand(RETRY_SHARE)):
+                return curve.room
         return self._room_without_forecast(server)
 
     def best_share(self, draft: Draft, view: NodeView, index: int, lowest: float = 0.0) -> Choice:
         """Return the share that a bad server should have now, if the limits allow any from `lowest` on."""
         server = Surroundings(draft, view, self._evidence, index)
-        case, outlook = self._case(server, lowest)
+        case, curve = self._case(server, lowest)
         if case is not Case.IDLE_PEERS and not self.applies and server.node in draft.state.reduced():
             return Choice(server.share, Limit.QUEUES)  # a past cannot show how the peers have taken the first step
-        if outlook is not None:
-            return self._share_by_forecast(server, outlook, lowest)
+        if curve is not None:
+            return self._share_by_forecast(server, curve, lowest)
         if case is Case.UNKNOWN_LOAD:
             return self._share_with_unknown_load(server, lowest)
         return Choice(lowest, Limit.NONE)
@@ -116,8 +116,8 @@ class CapacityWatch:
         server = Surroundings(draft, view, self._evidence, index)
         if self._has_no_limit(server) or self.policy.load_max is not None:
             return saved_s > 0.0
-        if outlook := self._outlook(server):
-            return not self._is_on_hold(server) and share_choice.is_worth_moving(outlook, rate, saved_s)
+        if curve := self._curve(server):
+            return not self._is_on_hold(server) and share_choice.is_worth_moving(curve, rate, saved_s)
         return saved_s > 0.0 and self._room_without_forecast(server).allows(0.0, is_reversible=False)
 
     def shortages(self, draft: Draft, part: ServicePart) -> Iterator[Shortage]:
@@ -163,7 +163,7 @@ class CapacityWatch:
             return not self._evidence.own_faults.is_proven(node)
         return IDLE_MAX < Surroundings(draft, view, self._evidence, index).open_with(0.0) < np.inf
 
-    def _case(self, server: Surroundings, lowest: float) -> tuple[Case, Outlook | None]:
+    def _case(self, server: Surroundings, lowest: float) -> tuple[Case, CostCurve | None]:
         """The case that decides the server's share, and the forecast if that is the case."""
         if self._has_no_limit(server):
             return Case.IDLE_PEERS, None
@@ -172,10 +172,10 @@ class CapacityWatch:
                 return Case.GAUGE, None
             if self._needs_no_forecast(server, lowest):
                 return Case.SHORT_QUEUE, None
-        outlook = self._outlook(server)
-        if outlook is None:
+        curve = self._curve(server)
+        if curve is None:
             return Case.UNKNOWN_LOAD, None
-        return Case.FORECAST, outlook
+        return Case.FORECAST, curve
 
     def _share_with_unknown_load(self, server: Surroundings, lowest: float) -> Choice:
         room = self._room_without_forecast(server)
@@ -189,39 +189,39 @@ class CapacityWatch:
         is_step = has_response_times and self._has_weight(server) and is_below_full and is_change
         return Choice(room.needed if is_step else server.share, room.limit, is_waiting=has_response_times)
 
-    def _share_by_forecast(self, server: Surroundings, latest: Outlook, lowest: float) -> Choice:
+    def _share_by_forecast(self, server: Surroundings, latest: CostCurve, lowest: float) -> Choice:
         has_weight = self._has_weight(server)
         tracked = self._tracked[server.node]
-        outlook = tracked.steady(latest)
+        curve = tracked.steady(latest)
         if server.attracts_requests:  # it fails most requests of the service, so an overload would be no worse
-            outlook = share_choice.with_probable_room(outlook)
-        limit = outlook.room.limit
+            curve = share_choice.with_probable_room(curve)
+        limit = curve.room.limit
         was_undone = tracked.was_undone(server.draft.now_s)
-        has_slowed_peers = latest.peers.cost_now_s > WORSE * tracked.peers_before_s
-        share = share_choice.best_share(outlook, lowest, has_weight=has_weight)
+        has_slowed_peers = latest.peers.cost_now_s > NOTICEABLE_RATIO * tracked.peers_before_s
+        share = share_choice.best_share(curve, lowest, has_weight=has_weight)
         if share < server.share and (was_undone or has_slowed_peers):
-            share = share_choice.best_share(outlook, lowest, has_weight=has_weight, is_cautious=True)
+            share = share_choice.best_share(curve, lowest, has_weight=has_weight, is_cautious=True)
             limit = Limit.RECENT_UNDO if was_undone and limit is Limit.QUEUES else limit
         if lowest < share < min(server.share, lowest + STEP_MIN):
             share = lowest
         is_waiting = share < server.share and self._is_on_hold(server)
         if is_waiting:
             share = server.share
-        return Choice(share, limit, outlook.added_rate(share), is_waiting)
+        return Choice(share, limit, curve.added_rate(share), is_waiting)
 
     def _shortage(self, server: Surroundings) -> Shortage | None:
         has_lost_peer = server.lost_peers(HORIZON_S) > 0
-        outlook = self._outlook(server)
-        if outlook is None:
+        curve = self._curve(server)
+        if curve is None:
             if has_lost_peer and self._room_without_forecast(server).needed > server.share + STEP_MIN:
                 return Shortage(server.node, Choice(1.0, Limit.UNKNOWN_LOAD), ReturnCause.PEER_LOST, {})
             return None
         tracked = self._tracked[server.node]
         peer = self._evidence.workload.typical(server.peers)
-        is_foreseen = has_lost_peer or outlook.room.needed > server.share or server.is_surging
+        is_foreseen = has_lost_peer or curve.room.needed > server.share or server.is_surging
         is_foreseen &= server.usual is not None and server.usual.open > IDLE_MAX  # idle peers can be watched first
         facts: dict[str, object] = {}
-        if peer is not None and peer.harm_s > WORSE * tracked.peers_before_s:
+        if peer is not None and peer.harm_s > NOTICEABLE_RATIO * tracked.peers_before_s:
             cause = ReturnCause.OVERLOAD
             facts = {"harm_before_s": tracked.peers_before_s, "harm_after_s": peer.harm_s}
             facts |= {"cluster": server.group_name, "rate_limit": peer.started}
@@ -230,42 +230,42 @@ class CapacityWatch:
         else:  # a single forecast may be chance
             return None
         # Scrapes count only answers, so they cannot show how large a surge is once the peers are full.
-        is_full = cause is ReturnCause.OVERLOAD and outlook.room.needed > server.share
+        is_full = cause is ReturnCause.OVERLOAD and curve.room.needed > server.share
         is_unmeasured = is_full and not self._evidence.workload.sees_arrivals and server.is_surging
         # Each second of a sudden load lengthens the queue, unless the server would add no capacity anyway.
         is_sudden = has_lost_peer or (server.is_surging and not tracked.is_useless)
-        is_urgent = is_sudden or not outlook.peers.show_overload_clearly
-        share = 1.0 if is_unmeasured else self._higher_share(server, outlook, is_urgent=is_urgent)
+        is_urgent = is_sudden or not curve.peers.show_overload_clearly
+        share = 1.0 if is_unmeasured else self._higher_share(server, curve, is_urgent=is_urgent)
         if share is None:
             return None
         tracked.note_undo(server.draft.now_s)
-        return Shortage(server.node, Choice(share, outlook.room.limit, outlook.added_rate(share)), cause, facts)
+        return Shortage(server.node, Choice(share, curve.room.limit, curve.added_rate(share)), cause, facts)
 
-    def _higher_share(self, server: Surroundings, outlook: Outlook, *, is_urgent: bool) -> float | None:
+    def _higher_share(self, server: Surroundings, curve: CostCurve, *, is_urgent: bool) -> float | None:
         """The share that relieves the peers of a withheld server; None if its present one is best."""
         state = server.draft.state
         tracked = self._tracked[server.node]
         has_weight = self._has_weight(server)
-        share = share_choice.best_share(outlook, server.share, has_weight=has_weight, is_cautious=is_urgent)
+        share = share_choice.best_share(curve, server.share, has_weight=has_weight, is_cautious=is_urgent)
         if tracked.has_overloaded_peers:
             is_stepwise = has_weight and not is_urgent and not state.nodes[server.node].zone
-            return max(share, outlook.room.needed) if is_stepwise else 1.0
-        is_burden = outlook.peers_s[PRESENT] > (1.0 + CHANGE_PRICE) * outlook.peers_s[FULL]
-        if share <= server.share or not (is_burden or outlook.room.limit is Limit.NEARLY_FULL):
+            return max(share, curve.room.needed) if is_stepwise else 1.0
+        is_burden = curve.peers_s[PRESENT] > (1.0 + CHANGE_PENALTY) * curve.peers_s[FULL]
+        if share <= server.share or not (is_burden or curve.room.limit is Limit.NEARLY_FULL):
             return None
-        is_due = is_urgent or share_choice.is_worth_undoing(outlook, share)
+        is_due = is_urgent or share_choice.is_worth_undoing(curve, share)
         if share < 1.0 and state.stage_of(server.node) is Stage.REDUCED and not state.nodes[server.node].zone:
             # A step would only delay the return of a server that is recovering, unless its peers are short of room.
-            if not (server.shows_fault or outlook.room.unnoticed > server.share):
+            if not (server.shows_fault or curve.room.unnoticed > server.share):
                 return None
         elif share < 1.0:
             is_demand_rising = server.is_surging and tracked.is_demand_rising
-            if not share_choice.is_worth_ending(outlook, is_demand_rising=is_demand_rising):
+            if not share_choice.is_worth_ending(curve, is_demand_rising=is_demand_rising):
                 return None
             # The shift of a zone ends as a whole, and the forecast lags behind a sudden load.
             if is_urgent or is_demand_rising or state.nodes[server.node].zone:
                 share = 1.0
-        return share if is_due or share_choice.is_risk_without_gain(tracked.steady(outlook), share) else None
+        return share if is_due or share_choice.is_risk_without_gain(tracked.steady(curve), share) else None
 
     def _has_no_limit(self, server: Surroundings) -> bool:
         """Whether the peers are idle with all requests, have carried as many, or their capacity is not in question."""
@@ -293,7 +293,7 @@ class CapacityWatch:
             return UNLIMITED
         return server.room_with_unknown_load(has_weight=self._has_weight(server))
 
-    def _outlook(self, server: Surroundings) -> Outlook | None:
+    def _curve(self, server: Surroundings) -> CostCurve | None:
         """The forecast for a bad server; None if its load or that of its peers is unknown."""
         if server.usual is None or not self._evidence.workload.has_window:
             return None
@@ -304,4 +304,4 @@ class CapacityWatch:
         }
         if server.node not in self._tracked:
             self._tracked[server.node] = TrackedServer(server)
-        return self._tracked[server.node].outlook(server)
+        return self._tracked[server.node].curve(server)

@@ -26,7 +26,8 @@ def moved_requests(
 
 def _requests(view: NodeView) -> tuple[tuple[float, ...], Floats] | None:
     """The length of each window, and float64[W, S], the requests of each service; None if nothing counts them."""
-    topology, counts = view.topology, view.findings.counts
+    topology = view.topology
+    counts = view.findings.counts
     users = counts.service_requests
     if users is not None and len(users.queued) == len(topology.services):
         return users.windows_s, np.fmax(users.requests, 0.0)

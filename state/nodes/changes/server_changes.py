@@ -84,7 +84,8 @@ class ServerChanges:
         self._explained_s = _recent(self._explained_s, now_s) | dict.fromkeys(acted_on, now_s)
 
     def _compare_members(self, view: NodeView, now_s: float) -> _Found:
-        before, topology = self._topology, view.topology
+        before = self._topology
+        topology = view.topology
         if before is None or before is topology or before.nodes == topology.nodes:
             return
         known_services = set(before.services)
@@ -115,7 +116,8 @@ class ServerChanges:
         return False
 
     def _follow_absences(self, view: NodeView, state: DurableState, now_s: float) -> _Found:
-        topology, servers = view.topology, view.servers
+        topology = view.topology
+        servers = view.servers
         requests = _LatestRequests(view)
         notable = {*self._absences, *servers.stopped, *_names(topology, ~view.active | (requests.refused > 0.0))}
         for server in sorted(notable & topology.index.keys()):
@@ -128,7 +130,8 @@ class ServerChanges:
         self, view: NodeView, state: DurableState, server: NodeId, requests: _LatestRequests, now_s: float
     ) -> Change | None:
         """Follow a server that is out of service or was, and return the change once its absence begins or ends."""
-        index, servers = view.topology.index[server], view.servers
+        index = view.topology.index[server]
+        servers = view.servers
         is_ours = state.is_out(server)
         is_held = bool(servers.held[index]) and not is_ours
         is_down = _is_down(view, server)
@@ -170,9 +173,11 @@ class ServerChanges:
 
     def _find_starts(self, view: NodeView, now_s: float) -> _Found:
         """The servers with a new address or a shorter uptime, which were not seen to be away."""
-        topology, counts = view.topology, view.findings.counts
+        topology = view.topology
+        counts = view.findings.counts
         up_s = np.full(len(topology.nodes), np.inf) if counts.up_s is None else counts.up_s
-        previous_s, self._started_s = self._started_s, now_s - up_s
+        previous_s = self._started_s
+        self._started_s = now_s - up_s
         if self._topology is None:
             return
         previous_s = columns_of(previous_s[None], self._topology.nodes, topology.nodes)[0]
@@ -224,7 +229,8 @@ class _LatestRequests:
 
 def _is_down(view: NodeView, server: NodeId) -> bool:
     """Whether a server gets no requests and fails its health check. One that is ejected for its errors still runs."""
-    index, servers = view.topology.index[server], view.servers
+    index = view.topology.index[server]
+    servers = view.servers
     if servers.serving[index] or servers.held[index]:
         return False
     note = servers.notes.get(server)
@@ -253,7 +259,8 @@ def _return_of(server: NodeId, absence: _Absence, started_s: float) -> Change | 
 
 def _have_new_counters(view: NodeView, has_started: Bools) -> Bools:
     """bool[N], the servers whose uptime has only fallen because their source counts anew, as after a reload."""
-    topology, activity = view.topology, view.findings.counts.activity
+    topology = view.topology
+    activity = view.findings.counts.activity
     started, active = (np.bincount(topology.service_of, mask) for mask in (has_started, view.active))
     is_reset: Bools = ((started == active) & (started > 1))[topology.service_of]
     if activity is not None:

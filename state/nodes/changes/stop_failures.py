@@ -48,7 +48,8 @@ class StopFailures:
         """Take in a tick; running servers are fine if they fail up to `share_max` of their requests."""
         signals = [counts for counts in view.findings.counts.requests if counts.kpi == ERROR_RATIO]
         signals = [counts for counts in signals if counts.windows_s == signals[0].windows_s]
-        previous, self._previous = self._previous, view
+        previous = self._previous
+        self._previous = view
         if not signals:
             self.explained = {}
             return
@@ -61,7 +62,8 @@ class StopFailures:
         ):
             self.explained = self._explain(view, signals, now_s, share_max)
         else:
-            self.explained, self._failing_since_s = {}, {}
+            self.explained = {}
+            self._failing_since_s = {}
 
     def _note_stops(self, view: NodeView, previous: NodeView | None, stopped: Collection[NodeId], now_s: float) -> None:
         for server in stopped:

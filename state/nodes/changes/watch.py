@@ -131,7 +131,8 @@ class ServiceWatch:
         }
         for name, since_s in self._deployments_s.items():
             if previous_s.get(name) != since_s:
-                service, change = topology.naming.full(name), Change(ChangeKind.ANNOUNCED, since_s, since_s)
+                service = topology.naming.full(name)
+                change = Change(ChangeKind.ANNOUNCED, since_s, since_s)
                 if change not in self.changes.get(service, ()):  # an earlier process may have noted it
                     yield service, change
 

@@ -13,8 +13,8 @@ from state.journal.cluster_records import ClusterBaseline, ClusterFigures
 from state.nodes.cluster_effect.figures import SAME_DEMAND, worse_kpi
 from state.nodes.effect.verdict import Effect
 
-RECOVERING = 0.75  # share of their earlier excess below which KPIs are on their way back
-ENOUGH = 0.5  # of the node's lost work, which the cluster must have gained
+RECOVERING_EXCESS_SHARE = 0.75  # share of their earlier excess below which KPIs are on their way back
+GAINED_SHARE_MIN = 0.5  # of the node's lost work, which the cluster must have gained
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -79,7 +79,7 @@ def gain(baseline: ClusterBaseline, node: Load, now: WithoutNode) -> ClusterVerd
     if not now.is_settled or not has_demand or worse_kpi(now.latest, than=before):
         return None
     node_part = 0.0 if now.is_only_late else node.rate * node.failure_share / before.arrivals
-    if before.lost_share - after.lost_share >= ENOUGH * node_part > 0.0 and not now.is_relieved_by_node:
+    if before.lost_share - after.lost_share >= GAINED_SHARE_MIN * node_part > 0.0 and not now.is_relieved_by_node:
         return ClusterVerdict(Effect.HELPED, before, after)
     if not now.had_trial and _is_recovering(after, since=before):
         return ClusterVerdict(Effect.HELPED, before, after, worse_kpi(before, than=after))
@@ -95,7 +95,7 @@ def _is_overloaded(before: ClusterFigures, now: WithoutNode) -> bool:
 def _is_recovering(figures: ClusterFigures, *, since: ClusterFigures) -> bool:
     """Whether KPIs that were outside their limits have clearly improved."""
     kpi = worse_kpi(since, than=figures)
-    return kpi is not None and figures.excess[kpi] < RECOVERING * since.excess[kpi]
+    return kpi is not None and figures.excess[kpi] < RECOVERING_EXCESS_SHARE * since.excess[kpi]
 
 
 def _kpi_broken_in_rush(before: ClusterFigures, now: WithoutNode) -> str | None:

@@ -7,7 +7,7 @@ of the usual good answers, whereas the failures of a faulty server take their pl
 
 from metrics.figures import FAILURES_MIN, Account
 from state.journal.baseline_records import Symptom
-from state.nodes.effect.measured import ENOUGH, UNCHANGED, NewBadPeer
+from state.nodes.effect.measured import EFFECT_SHARE_MIN, UNCHANGED_SHARE_MIN, NewBadPeer
 from state.nodes.evidence.added_errors import Answers
 from state.nodes.evidence.chance import CHANGE_NATS_MIN, LIKELY_NATS_MIN, beyond_chance
 
@@ -44,14 +44,14 @@ def have_stayed(before: Symptom, usual_rate: float, remaining: Account) -> bool:
 def keeps_failures(before: Symptom, remaining: Account) -> bool:
     """Whether an isolated server still has most of its failures."""
     failures_before = before.failure_rate * remaining.window_s
-    return failures_before > 0.0 and remaining.bad >= max(MANY_FAILURES, UNCHANGED * failures_before)
+    return failures_before > 0.0 and remaining.bad >= max(MANY_FAILURES, UNCHANGED_SHARE_MIN * failures_before)
 
 
 def keeps_requests(before: Symptom, remaining: Account) -> bool:
     """Whether an isolated server still gets most of its requests."""
-    return remaining.requests >= UNCHANGED * (before.bad_rate + before.good_rate) * remaining.window_s
+    return remaining.requests >= UNCHANGED_SHARE_MIN * (before.bad_rate + before.good_rate) * remaining.window_s
 
 
 def are_most_failures(before: Symptom, rate: float, window_s: float) -> bool:
     """Whether so many failures a second are at least half of those that the server had."""
-    return rate * window_s >= MANY_FAILURES and rate >= ENOUGH * before.failure_rate > 0.0
+    return rate * window_s >= MANY_FAILURES and rate >= EFFECT_SHARE_MIN * before.failure_rate > 0.0

@@ -21,7 +21,7 @@ from state.nodes.evidence.chance import shares_differ
 MORE_TIMES = 1.25  # the lost requests before, from which users are worse off
 DOUBT_NATS = 1.0  # the evidence for another cause of lost requests, from which they are not held against an isolation
 FAILED_TOO = 0.25  # part of the server's failures from which a peer had a fault as well
-LASTING = 0.5  # part of a window's share that the shortest one must have too, so that a past burst is no harm
+LASTING_SHARE_MIN = 0.5  # part of a window's share that the shortest one must have too, so that a past burst is no harm
 
 
 class Losses(NamedTuple):
@@ -93,7 +93,11 @@ def are_harm(before: Users, saved_s: float, losses: Losses, latest: Losses) -> b
     earlier = before.lost
     later = losses.lost
     tolerated = MORE_TIMES * earlier.share + saved_s / PATIENCE_S
-    if later.share <= tolerated or latest.lost.share < LASTING * later.share or not shares_differ(earlier, later):
+    if (
+        later.share <= tolerated
+        or latest.lost.share < LASTING_SHARE_MIN * later.share
+        or not shares_differ(earlier, later)
+    ):
         return False
     added = (later.share - earlier.share) * later.requests
     return Answers(losses.useful, added, before.useful_rate * losses.window_s).nats_for_fault > -DOUBT_NATS

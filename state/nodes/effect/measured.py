@@ -13,9 +13,11 @@ from state.governor_inputs import NodeView, ServicePart
 from state.journal.baseline_records import Share, Symptom
 from state.nodes.effect.losses import Losses
 
-ENOUGH = 0.5  # part of an expected change that counts as that change
-UNCHANGED = 0.7  # of a server's requests or failures a second; if it still has more, its isolation has left them there
-LOOKS = 3  # number of windows after an action or a return in which a change is taken for its effect
+EFFECT_SHARE_MIN = 0.5  # part of an expected change that counts as that change
+UNCHANGED_SHARE_MIN = (
+    0.7  # of a server's requests or failures a second; if it still has more, its isolation has left them there
+)
+EFFECT_WINDOWS = 3  # number of windows after an action or a return in which a change is taken for its effect
 GROWTH_MIN = 1.2  # growth of a node's requests, relative to healthy nodes, that shows that it has taken over requests
 DEVIATIONS_MIN = 4.0  # the same in standard deviations, so that a few requests prove nothing
 
@@ -150,7 +152,7 @@ def changes_at_peers(view: NodeView, peers: Bools, before: Symptom) -> tuple[flo
     bad, requests = np.array(view.findings.requests(before.signal)) / window_s(view, before.signal)
     earlier_bad, _ = _earlier_rates(view, before)
     good = requests - bad
-    is_working = peers & (good >= ENOUGH * good[peers].mean())
+    is_working = peers & (good >= EFFECT_SHARE_MIN * good[peers].mean())
     added = bad - earlier_bad
     return float(np.maximum(added, 0.0)[is_working].sum()), -float(added[peers & (earlier_bad > 0.0)].sum())
 

@@ -21,7 +21,7 @@ from state.journal.records import POLICY, IneffectiveIsolation, IntentKind, Node
 from state.machine.event import EventKind
 from state.nodes.effect.clients import MOVED_RATIO
 from state.nodes.effect.losses import measure_losses
-from state.nodes.effect.measured import ENOUGH, LOOKS, UNCHANGED
+from state.nodes.effect.measured import EFFECT_SHARE_MIN, EFFECT_WINDOWS, UNCHANGED_SHARE_MIN
 from state.nodes.evidence.chance import LIKELY_NATS_MIN, beyond_chance
 from state.nodes.evidence.evidence import Evidence
 from state.nodes.isolation import LAG_TICKS, IsolationPolicy
@@ -47,9 +47,9 @@ class SparedServers:
             return
         reasons = dict(self._expired(draft, part, policy.forgive_s))
         if is_settled:
-            reasons.update(self._causes(draft, part, LOOKS * settling_s))
+            reasons.update(self._causes(draft, part, EFFECT_WINDOWS * settling_s))
         reasons.update(self._own_faults(draft, part))
-        reasons.update(self._mistaken_moves(draft, part, LOOKS * settling_s))
+        reasons.update(self._mistaken_moves(draft, part, EFFECT_WINDOWS * settling_s))
         for node, reason in sorted(reasons.items()):
             draft.record(EventKind.LEFT_IN_ENDED, node=node, reason=reason)
             self._recovered_since_s.pop(node, None)
@@ -150,7 +150,7 @@ def is_cause(share_out: float, total: Share, share_without: float) -> bool:
         total: that share since its return.
         share_without: the same without the server's requests.
     """
-    if not total.share - share_out >= ENOUGH * (total.share - share_without) > 0:
+    if not total.share - share_out >= EFFECT_SHARE_MIN * (total.share - share_without) > 0:
         return False
     return beyond_chance(total.share, total.requests, expected=share_out, nats_min=LIKELY_NATS_MIN)
 
@@ -171,7 +171,7 @@ def _losses_go_on(part: ServicePart, node: NodeId, spared: IneffectiveIsolation)
     view = part.view
     losses = measure_losses(part, part.of(view.active & ~view.among([node])), None, counts_errors=True)
     added = spared.lost_share - spared.before  # some 4xx are usual
-    return losses is not None and losses.lost.share >= spared.before + UNCHANGED * added
+    return losses is not None and losses.lost.share >= spared.before + UNCHANGED_SHARE_MIN * added
 
 
 def _alike(first: IneffectiveIsolation, second: IneffectiveIsolation) -> bool:
@@ -192,7 +192,8 @@ def _errors_before_fault(view: NodeView, node: NodeId, signal: str, within_s: fl
     Each window is compared with the rest of the next longer one. Slowness does not count, as a client can cause that
     for others. Nor do the good answers beyond those of a peer, which may have been the client's own.
     """
-    counts, index = view.findings.counts.named(signal), view.topology.index.get(node)
+    counts = view.findings.counts.named(signal)
+    index = view.topology.index.get(node)
     if counts is None or index is None or counts.kpi != ERROR_RATIO or counts.is_waiting:
         return None
     is_peer = view.active & view.group_of(index)
@@ -207,7 +208,7 @@ def _errors_before_fault(view: NodeView, node: NodeId, signal: str, within_s: fl
         good = requests - bad
         expected = min(earlier_requests - earlier_bad, float(np.median(good[is_peer])))
         replaced = min(expected - good[index], bad[index] - earlier_bad)
-        if replaced > ENOUGH * expected > 0.0:
+        if replaced > EFFECT_SHARE_MIN * expected > 0.0:
             answers = good[index] + expected
             if beyond_chance(good[index] / answers, answers, expected=0.5):
                 return float(earlier_bad / short_s)

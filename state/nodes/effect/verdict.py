@@ -18,7 +18,15 @@ from metrics.fleet.account import PATIENCE_S
 from state.journal.baseline_records import Baseline, Share, Symptom, Users
 from state.nodes.effect import clients
 from state.nodes.effect.losses import are_harm
-from state.nodes.effect.measured import ENOUGH, LOOKS, UNCHANGED, Measured, rejected, unserved, useful_answers
+from state.nodes.effect.measured import (
+    EFFECT_SHARE_MIN,
+    EFFECT_WINDOWS,
+    UNCHANGED_SHARE_MIN,
+    Measured,
+    rejected,
+    unserved,
+    useful_answers,
+)
 from state.nodes.evidence.chance import CHANGE_NATS_MIN, LIKELY_NATS_MIN, beyond_chance, shares_differ
 from state.nodes.evidence.workload import IDLE_MAX
 
@@ -130,7 +138,7 @@ def _judge_useful_answers(before: Symptom, now: Measured) -> Verdict | None:
     if not users or not account or now.is_held:
         return None
     # Before the window is filled, it mixes both times. After a few windows, a change is no effect of the isolation.
-    if not now.is_settled or now.windows > LOOKS:
+    if not now.is_settled or now.windows > EFFECT_WINDOWS:
         return None
     demand = unserved(account).requests
     # What bad or isolated servers still fail is not lost because of this isolation.
@@ -166,7 +174,7 @@ def _judge_client(baseline: Baseline, before: Symptom, now: Measured) -> Verdict
     """CLIENT if the failures have followed the server's sessions, or have stayed with a client."""
     if not before.users or not now.account or not now.is_settled or now.is_held:
         return None
-    has_moved_sessions = baseline.sessions_moved_s is not None and now.windows <= LOOKS
+    has_moved_sessions = baseline.sessions_moved_s is not None and now.windows <= EFFECT_WINDOWS
     if has_moved_sessions and clients.are_most_failures(before, now.spread_rate, now.account.window_s):
         return _verdict_by_account(Effect.CLIENT, before.users, now, {"failures": "followed"})
     may_be_client = now.account.sees_users and not now.is_own_fault and (now.is_first or now.keeps_clients)
@@ -180,7 +188,7 @@ def _is_untried(before: Symptom, now: Measured) -> bool:
     remaining = now.remaining
     if remaining is None or not now.keeps_clients or not clients.keeps_requests(before, remaining):
         return False
-    failures_min = ENOUGH * before.failure_rate * remaining.window_s
+    failures_min = EFFECT_SHARE_MIN * before.failure_rate * remaining.window_s
     return remaining.bad >= failures_min > 0.0
 
 
@@ -189,7 +197,7 @@ def _has_improved(before: Symptom, now: Measured) -> bool:
     if before not in now.together:
         return False
     gain = before.share - now.total.share
-    return gain >= ENOUGH * before.expected_gain > 0.0
+    return gain >= EFFECT_SHARE_MIN * before.expected_gain > 0.0
 
 
 def _judge_gain(baseline: Baseline, before: Symptom, now: Measured) -> Verdict | None:
@@ -262,7 +270,7 @@ def _do_users_gain(before: Symptom, now: Measured, cost_s: float) -> bool:
     if not users or not account or not now.at_server or not account.sees_users or not account.requests:
         return False
     kept_share = _kept_part(users, now.at_server)
-    if kept_share >= UNCHANGED or clients.are_most_failures(before, now.recovered_rate, account.window_s):
+    if kept_share >= UNCHANGED_SHARE_MIN or clients.are_most_failures(before, now.recovered_rate, account.window_s):
         return False
     earlier = users.unserved.share
     later = unserved(account).share
@@ -274,7 +282,7 @@ def _do_users_gain(before: Symptom, now: Measured, cost_s: float) -> bool:
     gain_max = (1.0 - kept_share) * min(own_share, earlier)
     later = max(later, earlier - gain_max) + cost_s / PATIENCE_S
     # Failures that mostly remain are compared again in every tick, and sooner or later they dip by chance.
-    nats_min = CHANGE_NATS_MIN if later > UNCHANGED * earlier else GAIN_NATS_MIN
+    nats_min = CHANGE_NATS_MIN if later > UNCHANGED_SHARE_MIN * earlier else GAIN_NATS_MIN
     return later < earlier and shares_differ(users.unserved, Share(later, account.requests), nats_min)
 
 
@@ -298,7 +306,7 @@ def _saved_wait_s(baseline: Baseline, users: Users) -> float:
 
 def _judge_shared_cause(before: Symptom, now: Measured) -> Verdict | None:
     """NO_GAIN if healthy servers have taken over half of the bad requests of all isolated ones, as with a database."""
-    if now.share_with_bad_peers is not None and now.share_with_bad_peers >= ENOUGH * before.share:
+    if now.share_with_bad_peers is not None and now.share_with_bad_peers >= EFFECT_SHARE_MIN * before.share:
         return _verdict_by_signal(Effect.NO_GAIN, before, now.share_with_bad_peers)
     if before not in now.together or _has_ended_most_failures(before, now):
         return None
@@ -306,7 +314,7 @@ def _judge_shared_cause(before: Symptom, now: Measured) -> Verdict | None:
     expected = min(first.share, sum(symptom.expected_gain for symptom in now.together))
     if not _have_spread(first, now.at_healthy, expected):
         return None
-    cause_gone_below = now.total.share * (1 - ENOUGH * expected / first.share)
+    cause_gone_below = now.total.share * (1 - EFFECT_SHARE_MIN * expected / first.share)
     return Verdict(Effect.NO_GAIN, before.share, now.total.share, cause_gone_below)
 
 
@@ -314,7 +322,7 @@ def _have_spread(first: Symptom, at_healthy: Share, expected_gain: float) -> boo
     """Whether the healthy servers have clearly more bad requests than before the `first` isolation."""
     earlier = first.at_healthy
     is_large_part = expected_gain >= ISOLATED_PART_MIN * first.share > 0.0
-    has_risen = at_healthy.share - earlier.share > ENOUGH * expected_gain
+    has_risen = at_healthy.share - earlier.share > EFFECT_SHARE_MIN * expected_gain
     if not is_large_part or not has_risen:
         return False
     if not beyond_chance(at_healthy.share, at_healthy.requests, expected=earlier.share):
@@ -328,7 +336,7 @@ def _has_ended_most_failures(before: Symptom, now: Measured) -> bool:
     account = now.account
     if account is None or before.did_most_work:
         return False
-    return account.ongoing + account.overdue < ENOUGH * before.failure_rate * account.window_s
+    return account.ongoing + account.overdue < EFFECT_SHARE_MIN * before.failure_rate * account.window_s
 
 
 def _judge_lasting_failures(before: Symptom, now: Measured) -> Verdict | None:
@@ -336,7 +344,7 @@ def _judge_lasting_failures(before: Symptom, now: Measured) -> Verdict | None:
 
     Other changes and other bad servers usually postpone a verdict. They must not keep a healthy server out.
     """
-    if now.windows < LOOKS or now.is_held or not now.account:
+    if now.windows < EFFECT_WINDOWS or now.is_held or not now.account:
         return None
     # With cookies or a hash, one broken client makes its server look bad, but that still gives its usual good answers.
     may_be_client = now.keeps_clients and before.did_most_work
@@ -352,7 +360,7 @@ def _judge_lasting_failures(before: Symptom, now: Measured) -> Verdict | None:
 
 def _verdict_by_signal(effect: Effect, before: Symptom, share: float, **facts: object) -> Verdict:
     """Build a verdict that compares the shares of bad requests by the signal of the isolation."""
-    cause_gone_below = before.share_without + ENOUGH * before.expected_gain
+    cause_gone_below = before.share_without + EFFECT_SHARE_MIN * before.expected_gain
     return Verdict(effect, before.share, share, cause_gone_below, facts=facts)
 
 
@@ -366,4 +374,4 @@ def _verdict_by_losses(before: Symptom, users: Users, lost_share: float, useful_
 def _verdict_by_account(effect: Effect, users: Users, now: Measured, facts: Mapping[str, object]) -> Verdict:
     """Build a verdict that compares the present share with that of the requests that users had not been served."""
     share = now.total.share
-    return Verdict(effect, users.unserved.share, share, ENOUGH * share, facts=facts, window_s=users.window_s)
+    return Verdict(effect, users.unserved.share, share, EFFECT_SHARE_MIN * share, facts=facts, window_s=users.window_s)

@@ -17,7 +17,7 @@ from state.machine.event import EventKind
 from state.nodes.effect import measured
 from state.nodes.effect.baseline import measure_baseline, measure_symptom
 from state.nodes.effect.losses import Losses, measure_losses, with_faults
-from state.nodes.effect.measured import LOOKS, Measured, NewBadPeer, bad_signals
+from state.nodes.effect.measured import EFFECT_WINDOWS, Measured, NewBadPeer, bad_signals
 from state.nodes.effect.spared import SparedServers, may_return
 from state.nodes.effect.verdict import Verdict, judge
 from state.nodes.evidence.evidence import Evidence
@@ -119,9 +119,9 @@ class EffectWatch:
         view = part.view
         record = draft.state.nodes[node]
         index = view.topology.index[node]
-        if _step_age_s(record, draft) <= LOOKS * self._settling_s or _may_be_failover(part, record):
+        if _step_age_s(record, draft) <= EFFECT_WINDOWS * self._settling_s or _may_be_failover(part, record):
             return True
-        is_old = record.baseline is not None and _age_s(record.baseline, draft) >= LOOKS * self._settling_s
+        is_old = record.baseline is not None and _age_s(record.baseline, draft) >= EFFECT_WINDOWS * self._settling_s
         if self._is_settled(draft, part):
             return bool(record.signals or not is_old or view.active[index] or view.findings.remaining_requests(index))
         return bool(record.signals and (is_old or part.of(self._evidence.detector.confirmed() & view.active).any()))
@@ -175,7 +175,7 @@ class EffectWatch:
         """
         view = part.view
         latest = view.findings.account(part.index, 0)
-        if latest is None or step_age_s > LOOKS * self._settling_s:
+        if latest is None or step_age_s > EFFECT_WINDOWS * self._settling_s:
             return []
         is_at_once = step_age_s <= latest.window_s + LAG_TICKS * self._evidence.tick_s
         healthy = peers & ~with_faults(view, peers, baseline) if is_at_once else peers

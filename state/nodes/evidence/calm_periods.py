@@ -52,10 +52,10 @@ class CalmPeriods:
         return sorted(set(group_of[has_lasted & (self.ticks * tick_s >= CALM_DURATIONS * typical_s)].tolist()))
 
 
-def has_fewer_requests(rates: Floats, ticks: int, tick_s: float) -> bool:
+def has_fewer_requests(rates: NDArray[np.float32], ticks: int, tick_s: float) -> bool:
     """Whether a typical node got fewer requests in the last `ticks` than in an earlier time of that length.
 
-    `rates` is float64[T, n], requests a second; NaN where unknown.
+    `rates` is float32[T, n], requests a second; NaN where unknown.
     """
     rates = np.nan_to_num(rates[:, rates[-1] > 0.0])
     means = sliding_window_view(rates, ticks, axis=0).mean(axis=2)

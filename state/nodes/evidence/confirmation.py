@@ -8,8 +8,6 @@ Evidence that is suspect as a whole leaves the counters unchanged. A node that b
 extra ticks before its confirmation begins; its count is negative until then.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import numpy as np
@@ -57,14 +55,16 @@ class Confirmation:
             suspect: bool[n], subjects whose counters stay unchanged in this tick; None if there are none.
             proven: bool[n], subjects whose fault has lasted before this tick, if they look bad; None if there are none.
         """
-        is_valid, is_bad = trusted & np.isfinite(score), score > critical
+        is_valid = trusted & np.isfinite(score)
+        is_bad = score > critical
         counts = (self._counts + 1) * np.array((is_bad, ~is_bad, score < clean_below))
         blind = np.where(is_valid, 0, self._blind + 1)
         if np.count_nonzero(blind):
             counts = np.where(is_valid, counts, np.where(blind <= PATIENCE_TICKS, self._counts, 0))
         self._bad_now = is_valid & is_bad
         if suspect is not None:
-            counts, blind = np.where(suspect, self._counts, counts), np.where(suspect, self._blind, blind)
+            counts = np.where(suspect, self._counts, counts)
+            blind = np.where(suspect, self._blind, blind)
             self._bad_now &= ~suspect
         self._counts[:], self._blind = counts, blind
         if proven is not None and np.count_nonzero(proven):

@@ -45,7 +45,8 @@ class EvidenceDoubts:
             sensors: whether the quality of service contradicts the phase sensors.
             has_evidence: whether any node had evidence; a tick without evidence is not clear.
         """
-        policy, suspect = self._policy, storm or sensors or not has_evidence
+        policy = self._policy
+        suspect = storm or sensors or not has_evidence
         self._storm = _moved(self._storm, policy.confirm_ticks, suspect=storm)
         self._sensors = _moved(self._sensors, policy.doubt_ticks, suspect=sensors)
         self._suspect = suspect
@@ -101,7 +102,8 @@ def suspect_nodes(
         bad_here = np.bincount(topology.cluster_of[bad], minlength=clusters)
         storms = (bad_here >= BAD_MIN) & (bad_here >= policy.storm_fraction * all_here - ROUNDING)
         suspect |= storms[topology.cluster_of]
-    remaining, services = assessed & ~suspect, len(topology.services)
+    remaining = assessed & ~suspect
+    services = len(topology.services)
     all_there = np.bincount(topology.service_of[remaining], minlength=services)
     bad_there = np.bincount(topology.service_of[bad & remaining], minlength=services)
     storms = (all_there >= policy.evidence_nodes_min) & (bad_there >= policy.storm_fraction * all_there - ROUNDING)

@@ -55,7 +55,8 @@ class ServingChanges:
             and previous.servers.reduced == view.servers.reduced
         ):
             return
-        before, self._serving = self._serving, {service: set() for service in view.topology.services}
+        before = self._serving
+        self._serving = {service: set() for service in view.topology.services}
         for index in np.flatnonzero(view.active & ~view.reduced).tolist():
             service = view.topology.services[view.topology.service_of[index]]
             self._serving[service].add(view.topology.nodes[index])
@@ -128,7 +129,8 @@ class Evidence:
 
     def bad_clusters(self, part: ServicePart) -> list[int]:
         """The clusters of a service that are confirmed to be bad as a whole."""
-        clusters, topology = self.detector.confirmed_clusters(), part.view.topology
+        clusters = self.detector.confirmed_clusters()
+        topology = part.view.topology
         if part.members is not None and clusters.size:
             own_nodes = np.bincount(topology.cluster_of[part.members], minlength=len(topology.clusters))
             clusters = clusters[own_nodes[clusters] > 0]

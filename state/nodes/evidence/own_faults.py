@@ -30,7 +30,7 @@ from metrics.observation import Bools, NodeId
 from state.action import Readiness
 from state.governor_inputs import Draft, NodeView
 from state.nodes.evidence.added_errors import PROOF_NATS, AddedErrors
-from state.nodes.evidence.session_price import DEVIATIONS
+from state.nodes.evidence.session_price import CONFIDENCE_DEVIATIONS
 from state.nodes.evidence.start_watch import StartWatch
 from state.nodes.evidence.workload import has_errors
 
@@ -142,7 +142,7 @@ def _may_be_large(view: NodeView, index: int) -> bool:
     for counts in view.findings.counts.requests:
         if counts.kpi == ERROR_RATIO and counts.proven is not None and counts.proven.bad[index] > 0.0:
             share = counts.proven.share[index]
-            if share * (1.0 + DEVIATIONS / np.sqrt(counts.proven.bad[index])) >= LARGE_SHARE:
+            if share * (1.0 + CONFIDENCE_DEVIATIONS / np.sqrt(counts.proven.bad[index])) >= LARGE_SHARE:
                 return True
     return False
 

@@ -54,7 +54,9 @@ def by_instants(rate: Floats, open_requests: Floats, window_s: float) -> float:
 
 def by_means(rate: Floats, open_requests: Floats) -> float:
     """Estimate the sensitivity from the mean number of open requests in each tick."""
-    more_requests, slower = np.log(rate), np.log(np.maximum(open_requests, 1e-9) / rate)
-    more_requests, slower = more_requests - more_requests.mean(), slower - slower.mean()
+    more_requests = np.log(rate)
+    slower = np.log(np.maximum(open_requests, 1e-9) / rate)
+    more_requests = more_requests - more_requests.mean()
+    slower = slower - slower.mean()
     spread = max(more_requests @ more_requests, 1e-9)
     return max(0.0, float(more_requests @ slower / spread))

@@ -13,7 +13,7 @@ from state.governor_inputs import NodeView, ServicePart
 from state.nodes.evidence.workload import Workload, least_share
 
 SESSION_REQUESTS = 10.0  # that a session is assumed to send until the fault ends
-DEVIATIONS = 2.0  # by which a share of failures is lowered, since it is tested at every tick
+CONFIDENCE_DEVIATIONS = 2.0  # by which a share of failures is lowered, since it is tested at every tick
 
 
 class Sessions(NamedTuple):
@@ -67,7 +67,7 @@ def failure_share(latest: Account, longest: Account, service: Account) -> float:
     """
     if not latest.bad or longest.bad < FAILURES_MIN:
         return 0.0
-    confirmed = max(least_share(account.share, account.bad, DEVIATIONS) for account in (latest, longest))
+    confirmed = max(least_share(account.share, account.bad, CONFIDENCE_DEVIATIONS) for account in (latest, longest))
     return min(latest.share, confirmed, service.ongoing / latest.requests)
 
 

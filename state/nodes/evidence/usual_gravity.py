@@ -7,8 +7,6 @@ are isolated already are judged by the common limit.
 Source: docs/isolation.md, "How long".
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import numpy as np
@@ -45,7 +43,8 @@ class UsualGravity:
 
     def clean_below(self) -> Floats:
         """float64[N]: the common limit, raised by as much as each node's own level is above the typical one."""
-        common, critical = self._policy.readmit_gravity, self._policy.gravity_critical
+        common = self._policy.readmit_gravity
+        critical = self._policy.gravity_critical
         return common + clipped(self._levels[-1] - TYPICAL_GRAVITY, 0.0, RAISE_MAX * (critical - common))
 
     def moved_to(self, before: Sequence[str], now: Sequence[str]) -> UsualGravity:

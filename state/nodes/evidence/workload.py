@@ -1,5 +1,8 @@
 """Describes the work of a fleet's nodes: how much they get, how long users wait, and whether requests may queue.
 
+Response times follow from open requests by Little's law. The *usual* work is an exponentially weighted moving average.
+The *quiet level* of a response time is a minimum that decays: it falls at once, and rises over `QUIET_S`.
+
 There is no load gauge here. A node cannot be busier than it has requests open, so one with hardly any has capacity to
 spare, however few workers it has. With more of them, queues give themselves away: see `queueing.py`.
 
@@ -55,10 +58,10 @@ CATCHING_UP_S = 2.0 * PATIENCE_S  # for the longest request, and the backlog beh
 BACKLOG_TIMES = 10.0  # a wait of so many times the peers' is no queue by chance, if it also exceeds `CATCHING_UP_S`
 BACKLOG_MIN, BACKLOG_TICKS = 4.0, 5  # open requests that a node has worked off in so many ticks, if it is catching up
 USELESS_ERRORS = 0.5  # share of errors from which a node does almost no useful work
-CAUTION = 1.5  # standard deviations by which a share of errors may be too high
-HANGING = 0.9  # share of requests without an answer
+ERROR_SHARE_DEVIATIONS = 1.5  # standard deviations by which a share of errors may be too high
+HANGING_SHARE_MIN = 0.9  # share of requests without an answer
 HISTORY_TICKS = 120  # from which queues and the capacity are estimated
-FEWER = 0.8  # share of a peer's answers, below which a node is not merely busy
+EVEN_SHARE_MIN = 0.8  # share of a peer's answers, below which a node is not merely busy
 MEMORY_MAX_S = 300.0  # for which a sign of queues may keep IACE from confirming a fault, or from acting
 
 
@@ -69,6 +72,17 @@ class _Row(IntEnum):
     ENDED = 1
     ERRORS = 2
     OPEN = 3
+
+
+class _Recorded(IntEnum):
+    """The rows of one tick in the history."""
+
+    STARTED = 0
+    OPEN_AT_END = 1  # or the mean, if the source has no instants
+    GOOD = 2
+    ERRORS = 3
+    MEAN_OPEN = 4
+    IS_PROMPT = 5
 
 
 class Work(NamedTuple):
@@ -106,10 +120,9 @@ class Workload:
     def __init__(self) -> None:
         self._nodes: tuple[NodeId, ...] = ()
         self._latest = self._usual = np.zeros((len(Work._fields), 0))  # NaN where unknown
-        # [2, N]: for how long each node has been measured, and its shortest usual duration lately.
-        self._quiet = np.zeros((2, 0))
-        # [6, N] a tick: started requests, those open at its end, good answers, errors, the mean open ones, `is_prompt`.
-        self._history: deque[NDArray[np.float32]] = deque(maxlen=HISTORY_TICKS)
+        self._measured_s = np.zeros(0)  # for how long each node has been measured
+        self._quiet_s = np.zeros(0)  # the quiet level of its response time
+        self._history: deque[NDArray[np.float32]] = deque(maxlen=HISTORY_TICKS)  # by `_Recorded` and node
         self._calm = CalmPeriods(len(Work._fields))
         self._has_instants = False  # whether those open requests are of single instants, and no means
         self._is_prompt: Bools = np.zeros(0, np.bool_)  # see `Traffic.is_prompt`
@@ -135,52 +148,72 @@ class Workload:
             self._add(topology, active, fleet.counts, tick_s)
 
     def _add(self, topology: Topology, active: Bools, counts: Counts, tick_s: float) -> None:
-        self._tick_s, self._estimates = tick_s, {}
+        self._tick_s = tick_s
+        self._estimates = {}
         self._now_s += tick_s
         self._missed = self._missed + 1 if counts.traffic is None else 0
         if 0 < self._missed <= LAG_TICKS and topology.nodes == self._nodes:
             return
         if topology.nodes != self._nodes:
-            before, self._nodes = self._nodes, topology.nodes
-            self._usual = columns_of(self._usual, before, self._nodes)
-            self._quiet = columns_of(self._quiet, before, self._nodes)
-            self._history = deque((columns_of(row, before, self._nodes) for row in self._history), HISTORY_TICKS)
-            self._calm.rearrange(before, self._nodes)
+            self._rearrange(topology.nodes)
         self._latest, waiting = _latest_work(topology, active, counts)
-        latest, self._has_instants = self._latest, waiting is not None
+        self._has_instants = waiting is not None
         if (traffic := counts.traffic) is not None:
             self._window_s = traffic.window_s
         self._is_prompt = (
             np.zeros(len(active), np.bool_) if not traffic or traffic.is_prompt is None else traffic.is_prompt
         )
-        is_open = latest[_Row.OPEN] if waiting is None else waiting
-        started, ended, errors, mean_open = latest
+        started, ended, errors, mean_open = self._latest
+        open_at_end = mean_open if waiting is None else waiting
         self._history.append(
-            np.array([started, is_open, ended - errors, errors, mean_open, self._is_prompt], np.float32)
+            np.array([started, open_at_end, ended - errors, errors, mean_open, self._is_prompt], np.float32)
         )
-        age_s, quiet_s = nan_as_zero(self._quiet[0]) + tick_s * np.isfinite(latest[_Row.OPEN]), self._quiet[1]
-        learned = self._usual + tick_s / clipped(age_s, tick_s, max(USUAL_S, tick_s)) * (latest - self._usual)
-        self._usual = np.where(np.isnan(learned), np.fmax(latest, self._usual), learned)
-        usual_s = np.where((age_s >= USUAL_S) & (self._usual[_Row.ENDED] > 0.0), _duration_s(self._usual), np.nan)
-        good_s = usual_s / np.maximum(1.0 - _error_share(self._usual), 1e-9)  # quick errors are no quiet level
-        quiet_s = np.where(np.isnan(quiet_s), usual_s, quiet_s + (usual_s - quiet_s) * min(1.0, tick_s / QUIET_S))
-        self._quiet = np.array([age_s, np.fmin(good_s, quiet_s)])
+        self._learn_usual()
+        self._learn_quiet_level()
         self._forget_disturbances(topology)
+
+    def _rearrange(self, nodes: tuple[NodeId, ...]) -> None:
+        """Keep what is known of each node while others come or go."""
+        before = self._nodes
+        self._nodes = nodes
+        self._usual = columns_of(self._usual, before, nodes)
+        self._measured_s, self._quiet_s = columns_of(np.array([self._measured_s, self._quiet_s]), before, nodes)
+        self._history = deque((columns_of(row, before, nodes) for row in self._history), HISTORY_TICKS)
+        self._calm.rearrange(before, nodes)
+
+    def _learn_usual(self) -> None:
+        """Update the moving average, which is a plain mean in a node's first `USUAL_S`."""
+        latest = self._latest
+        tick_s = self._tick_s
+        self._measured_s = nan_as_zero(self._measured_s) + tick_s * np.isfinite(latest[_Row.OPEN])
+        weight = tick_s / clipped(self._measured_s, tick_s, max(USUAL_S, tick_s))
+        learned = self._usual + weight * (latest - self._usual)
+        self._usual = np.where(np.isnan(learned), np.fmax(latest, self._usual), learned)
+
+    def _learn_quiet_level(self) -> None:
+        is_known = (self._measured_s >= USUAL_S) & (self._usual[_Row.ENDED] > 0.0)
+        usual_s = np.where(is_known, _duration_s(self._usual), np.nan)
+        good_s = usual_s / np.maximum(1.0 - _error_share(self._usual), 1e-9)  # quick errors are no quiet level
+        risen_s = self._quiet_s + (usual_s - self._quiet_s) * min(1.0, self._tick_s / QUIET_S)
+        self._quiet_s = np.fmin(good_s, np.where(np.isnan(self._quiet_s), usual_s, risen_s))
 
     def _forget_disturbances(self, topology: Topology) -> None:
         """Keep only the work since the end of a disturbance that a group shared; see `calm_periods.py`."""
-        calm, usual, group_of = self._calm, self._usual.copy(), topology.cluster_of
-        usual[_Row.ERRORS] = np.maximum(
-            usual[_Row.ERRORS] - 1.0 / self._window_s, 0.0
-        )  # a window may lack one by chance
+        calm = self._calm
+        usual = self._usual.copy()
+        group_of = topology.cluster_of
+        one_error = 1.0 / self._window_s  # a window may lack one by chance
+        usual[_Row.ERRORS] = np.maximum(usual[_Row.ERRORS] - one_error, 0.0)
         is_better = HARM_TIMES * _harm_s(self._latest) < _harm_s(usual)
         if not (has_any(is_better) or has_any(calm.ticks)):
             return
         calm.add(self._latest, is_better, self._latest[_Row.STARTED] > 0.0, group_of)
         for group in calm.have_lasted(_duration_s(calm.work), group_of, self._tick_s):
             nodes = np.flatnonzero(group_of == group)
-            ticks, work = min(int(calm.ticks[nodes].max()), len(self._history)), calm.work[:, nodes]
-            if not has_fewer_requests(np.array([row[0, nodes] for row in self._history]), ticks, self._tick_s):
+            ticks = min(int(calm.ticks[nodes].max()), len(self._history))
+            work = calm.work[:, nodes]
+            started = np.array([row[_Recorded.STARTED, nodes] for row in self._history])
+            if not has_fewer_requests(started, ticks, self._tick_s):
                 self._usual[:, nodes] = np.where(np.isnan(work), self._usual[:, nodes], work)
                 for row in islice(self._history, len(self._history) - ticks):
                     row[:, nodes] = np.nan
@@ -228,13 +261,12 @@ class Workload:
 
     def were_prompt(self, nodes: Bools) -> Bools:
         """bool[W, n], the `windows` in which a log showed that at most one client waited at each of these nodes."""
-        return np.asarray(self._in_windows(nodes)[-1] > 0.0)
+        return np.asarray(self._in_windows(nodes)[_Recorded.IS_PROMPT] > 0.0)
 
     def _in_windows(self, nodes: Bools) -> NDArray[np.float32]:
         columns = np.flatnonzero(nodes)
-        full_windows = (
-            len(self._history) + 1 - self._window_ticks
-        )  # the first windows after a start are only filled in part
+        # The first windows after a start are only filled in part.
+        full_windows = len(self._history) + 1 - self._window_ticks
         rows = islice(reversed(self._history), 0, max(1, full_windows), self._window_ticks)
         return np.stack([row.take(columns, axis=1) for row in rows][::-1], axis=1)
 
@@ -252,14 +284,14 @@ class Workload:
 
     def least_error_share(self, work: Work) -> float:
         """The share of errors in this latest work, less what chance may have added among so few requests."""
-        return least_share(work.error_share, work.errors * self._window_s, CAUTION)
+        return least_share(work.error_share, work.errors * self._window_s, ERROR_SHARE_DEVIATIONS)
 
     def typical(self, nodes: Bools) -> Work | None:
         """The latest work of a typical one of these nodes; None if it is unknown."""
         return _typical(self._latest.compress(nodes, axis=1))
 
     def usual(self, nodes: Bools) -> Work | None:
-        """The same in the last minute. It follows a rise by half at once, since a rise is what matters."""
+        """The work of a typical one of these nodes in the last minute. It follows a rise by half at once."""
         return _typical(self._recent(nodes))
 
     def usual_good_rate(self, index: int) -> float:
@@ -271,7 +303,7 @@ class Workload:
         """bool[N], the nodes that give about as many good answers as a typical one of these, or more."""
         typical = self.typical(nodes)
         good = self._latest[_Row.ENDED] - self._latest[_Row.ERRORS]
-        return np.asarray(good >= (math.inf if typical is None else FEWER * typical.good_rate))
+        return np.asarray(good >= (math.inf if typical is None else EVEN_SHARE_MIN * typical.good_rate))
 
     def with_slow_clients(self, nodes: Bools) -> Bools:
         """bool[N], those of these nodes that look far slower than a typical one, although their log shows no queue."""
@@ -319,7 +351,7 @@ class Workload:
 
     def above_quiet(self, nodes: Bools) -> float:
         """The response time of a typical one of these nodes in multiples of its quiet level; 1 if that is unknown."""
-        rises = _duration_s(self._recent(nodes)) / np.maximum(self._quiet[1, nodes], 1e-9)
+        rises = _duration_s(self._recent(nodes)) / np.maximum(self._quiet_s[nodes], 1e-9)
         rises = rises[np.isfinite(rises)]
         return float(np.median(rises)) if rises.size else 1.0
 
@@ -331,7 +363,8 @@ class Workload:
         request stops. That looks like a hang, and like slowness until the node has caught up. It does not explain a
         proof that reaches further back.
         """
-        chance_s, partly = np.zeros(len(suspects)), view.servers.partly
+        chance_s = np.zeros(len(suspects))
+        partly = view.servers.partly
         suspects = suspects & ~self.fails(view, critical)
         if partly is not None:  # with a part of its requests a node has no queue by chance
             suspects &= ~partly
@@ -339,28 +372,27 @@ class Workload:
             nodes = view.active & (view.topology.cluster_of == group)
             usual = self.usual(nodes)
             if usual is not None and usual.open >= MAY_QUEUE:
-                # The busier a queue is, the longer are its busy periods. In them it still answers, unlike a hang.
-                longer = np.where(hanging(view), 1.0, 1.0 + self.sensitivity(nodes & ~suspects))
-                lasts_s = busy_period_s(usual.duration_s * longer) * (_proven_for_s(view) < OUTLASTED_S)
-                if acts and not self._has_instants:
-                    has_weight = view.among(view.servers.adjustable)
-                    lasts_s = lasts_s + np.where(has_weight | hanging(view), 0.0, self._window_s + self._tick_s)
-                if not self.has_history:
-                    lasts_s = np.where(hanging(view), lasts_s, np.inf)
+                lasts_s = self._busy_period_s(view, usual, nodes & ~suspects, acts=acts)
                 chance_s = np.where(nodes & suspects, lasts_s, chance_s)
-            if (peers := self.usual(nodes & ~suspects)) is not None and peers.open <= IDLE_MAX:
+            peers = self.usual(nodes & ~suspects)
+            if peers is not None and peers.open <= IDLE_MAX:
                 if peers.open < MAY_QUEUE:
                     suspects &= ~(nodes & (_proven_for_s(view) > CATCHING_UP_S))
-                long_request_s = min(LONG_REQUEST * peers.duration_s, PATIENCE_S)
-                busy = min(peers.open, MAY_QUEUE)
-                stopped_s = (long_request_s - ANSWER_S) * _looks_bad_by(
-                    view, critical, lambda signal: signal.is_waiting
-                )
-                catching_up_s = long_request_s * busy / (1.0 - busy)
                 # Among nodes that may queue, a hang only has to outlast the busy period above.
                 waits = nodes & suspects & ~(hanging(view) & (peers.open >= MAY_QUEUE))
-                chance_s = np.maximum(chance_s, waits * np.maximum(stopped_s, catching_up_s))
+                chance_s = np.maximum(chance_s, waits * _long_request_s(view, peers, critical))
         return np.asarray(np.maximum(chance_s, CATCHING_UP_S * (suspects & self._is_catching_up())))
+
+    def _busy_period_s(self, view: NodeView, usual: Work, peers: Bools, *, acts: bool) -> Floats:
+        """float64[N], for how long a busy period may make a node look bad in a group with this `usual` work."""
+        hangs = hanging(view)
+        # The busier a queue is, the longer are its busy periods. In them it still answers, unlike a hang.
+        stretch = np.where(hangs, 1.0, 1.0 + self.sensitivity(peers))
+        lasts_s = busy_period_s(usual.duration_s * stretch) * (_proven_for_s(view) < OUTLASTED_S)
+        if acts and not self._has_instants:
+            has_weight = view.among(view.servers.adjustable)
+            lasts_s = lasts_s + np.where(has_weight | hangs, 0.0, self._window_s + self._tick_s)
+        return np.asarray(lasts_s if self.has_history else np.where(hangs, lasts_s, np.inf))
 
     def untested_s(self, view: NodeView, suspects: Bools, critical: float) -> Floats:
         """float64[N], `MEMORY_MAX_S` for the slow `suspects` whose peers queue, until they have failed a test.
@@ -384,9 +416,9 @@ class Workload:
             if self._now_s - self._queued_s.get(name, -math.inf) > USUAL_S:  # a lull does not end their queues
                 continue
             recent = islice(reversed(self._history), math.ceil(self.test_s(usual) / self._tick_s))
-            answers = np.nan_to_num(np.array([row[2] for row in recent])).mean(axis=0)
-            answers_fewer = answers < FEWER * np.median(answers[peers])
-            is_slower = FEWER * _duration_s(self._latest) > usual.duration_s
+            answers = np.nan_to_num(np.array([row[_Recorded.GOOD] for row in recent])).mean(axis=0)
+            answers_fewer = answers < EVEN_SHARE_MIN * np.median(answers[peers])
+            is_slower = EVEN_SHARE_MIN * _duration_s(self._latest) > usual.duration_s
             untested_s[members & slow & ~(answers_fewer & is_slower)] = MEMORY_MAX_S
         return untested_s
 
@@ -405,7 +437,7 @@ class Workload:
 
     def _is_catching_up(self) -> Bools:
         """bool[N], the nodes that have just worked off most of a backlog, which one that stays slow cannot."""
-        recent = np.array([row[1] for row in islice(reversed(self._history), BACKLOG_TICKS)])
+        recent = np.array([row[_Recorded.OPEN_AT_END] for row in islice(reversed(self._history), BACKLOG_TICKS)])
         return np.asarray(self._has_instants & (recent.max(axis=0) - recent[0] >= np.maximum(recent[0], BACKLOG_MIN)))
 
     def fails(self, view: NodeView, critical: float) -> Bools:
@@ -413,7 +445,7 @@ class Workload:
         return np.asarray(has_errors(view, critical) & ~(_duration_s(self._latest) >= PATIENCE_S / 2.0))
 
     def _sensitivity_by_history(self, nodes: Bools) -> float:
-        history = np.array([row[:2, nodes] for row in self._history], np.float64)
+        history = np.array([row[: _Recorded.OPEN_AT_END + 1, nodes] for row in self._history], np.float64)
         is_known = np.isfinite(history).all(axis=1) & (history[:, 0] > 0.0)
         ticks = is_known.sum(axis=1) > np.count_nonzero(nodes) / 2
         if np.count_nonzero(ticks) < HISTORY_MIN:
@@ -431,8 +463,17 @@ class Workload:
         return np.asarray(np.maximum(usual, (usual + self._latest.compress(nodes, axis=1)) / 2.0))
 
 
+def _long_request_s(view: NodeView, peers: Work, critical: float) -> Floats:
+    """float64[N], for how long one long request may make a node with a single worker look bad."""
+    request_s = min(LONG_REQUEST * peers.duration_s, PATIENCE_S)
+    stopped_s = (request_s - ANSWER_S) * _looks_bad_by(view, critical, lambda signal: signal.is_waiting)
+    utilisation = min(peers.open, MAY_QUEUE)
+    catching_up_s = request_s * utilisation / (1.0 - utilisation)
+    return np.asarray(np.maximum(stopped_s, catching_up_s))
+
+
 def least_share(share: float, errors: float, deviations: float = 1.0) -> float:
-    """A share of so many errors, less some standard deviations. A fault is found when its errors bunch by chance."""
+    """Wald's lower confidence bound for a share of so many errors. A fault is found when they bunch by chance."""
     return max(0.0, share * (1.0 - deviations * math.sqrt(max(0.0, 1.0 - share) / max(1.0, errors))))
 
 
@@ -441,11 +482,15 @@ def noticed_share(view: NodeView, index: int) -> float:
 
     The balancer retries the others. It cannot retry what it takes for a success, such as a gRPC error or most 404.
     """
-    counts, service_of = view.findings.counts, view.topology.service_of
-    clients, service, signals = counts.service_requests, service_of[index], [*filter(_counts_errors, counts.requests)]
+    counts = view.findings.counts
+    service_of = view.topology.service_of
+    clients = counts.service_requests
+    service = service_of[index]
+    signals = [*filter(_counts_errors, counts.requests)]
     if clients is None or not signals:
         return 1.0
-    longest_s, members = clients.windows_s[-1], service_of == service
+    longest_s = clients.windows_s[-1]
+    members = service_of == service
     worst = max(signals, key=lambda signal: _bad_in(signal, longest_s, index))
     if worst.is_rejection and clients.declined is not None:
         return 1.0 - min(1.0, float(clients.declined[-1, index]) / max(_bad_in(worst, longest_s, index), 1.0))
@@ -479,7 +524,7 @@ def hanging(view: NodeView) -> Bools:
     hangs = np.zeros_like(view.active)
     for counts in view.findings.counts.requests:
         if counts.is_waiting:
-            hangs |= view.findings.own_values(counts.name) >= HANGING
+            hangs |= view.findings.own_values(counts.name) >= HANGING_SHARE_MIN
     return hangs
 
 
@@ -491,10 +536,11 @@ def _looks_bad_by(view: NodeView, critical: float, selects: Callable[[RequestCou
 
 def _proven_for_s(view: NodeView) -> Floats:
     """float64[N], for how long the proven fault of each node has lasted; 0 without one."""
-    proofs = (signal.proven for signal in view.findings.counts.requests if signal.proven is not None)
-    return np.asarray(
-        np.max([np.zeros(len(view.active)), *(proof.age_s * (proof.excess > 1.0) for proof in proofs)], axis=0)
-    )
+    longest_s = np.zeros(len(view.active))
+    for signal in view.findings.counts.requests:
+        if (proof := signal.proven) is not None:
+            longest_s = np.maximum(longest_s, proof.age_s * (proof.excess > 1.0))
+    return longest_s
 
 
 def busy_period_s(duration_s: PerNode) -> PerNode:
@@ -507,7 +553,8 @@ def _latest_work(topology: Topology, active: Bools, counts: Counts) -> tuple[Flo
 
     The requests that wait in the balancer, or that it refuses, are shared out among the nodes.
     """
-    traffic, service = counts.traffic, counts.service_requests
+    traffic = counts.traffic
+    service = counts.service_requests
     if traffic is None:
         return np.full((len(Work._fields), len(active)), np.nan), None
     work = np.array([traffic.started, traffic.ended, traffic.errors, traffic.open])
@@ -515,7 +562,8 @@ def _latest_work(topology: Topology, active: Bools, counts: Counts) -> tuple[Flo
         return work, traffic.waiting
     if not (has_any(service.failed[0]) or has_any(service.queued)):
         return work, traffic.waiting
-    service_of, filled_work = topology.service_of, np.nan_to_num(work)
+    service_of = topology.service_of
+    filled_work = np.nan_to_num(work)
 
     def total(values: Floats) -> Floats:
         return np.asarray(np.bincount(service_of, values, len(service.queued)), np.float64)

@@ -14,12 +14,12 @@ from collections.abc import Iterable
 from metrics.observation import NodeId
 from state.governor_inputs import NodeView
 from state.nodes.evidence.evidence import Evidence
-from state.nodes.evidence.workload import FEWER, HARM_TIMES, USELESS_ERRORS, Work, busy_period_s
+from state.nodes.evidence.workload import EVEN_SHARE_MIN, HARM_TIMES, USELESS_ERRORS, Work, busy_period_s
 from state.nodes.isolation import ROUNDING, TICKS_MIN
 
 SLOW_S = 12.0  # in which a healthy server with half of its requests works off a queue of several seconds
 FAILING_S = 5.0
-SETBACK = 2.0  # ticks for a fault that one tick against it cancels
+SETBACK_TICKS = 2.0  # ticks for a fault that one tick against it cancels
 
 
 class RepairGain:
@@ -53,9 +53,9 @@ class RepairGain:
         is_failing = work.error_share - peers.error_share >= USELESS_ERRORS
         required_s = FAILING_S if is_failing else max(SLOW_S, float(busy_period_s(peers.duration_s)))
         step = min(self._evidence.tick_s / required_s, 1.0 / TICKS_MIN) + ROUNDING
-        return step if _is_of_little_use(work, peers) else -SETBACK * step
+        return step if _is_of_little_use(work, peers) else -SETBACK_TICKS * step
 
 
 def _is_of_little_use(work: Work, peers: Work) -> bool:
-    answers_fewer = work.ended - work.errors < FEWER * (peers.ended - peers.errors)
+    answers_fewer = work.ended - work.errors < EVEN_SHARE_MIN * (peers.ended - peers.errors)
     return answers_fewer and work.harm_s >= HARM_TIMES * peers.harm_s

@@ -1,15 +1,13 @@
 """Groups that are bad as a whole are reported as a group, not by a single node."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import numpy as np
 import pytest
 
 from metrics.fleet.assessor import FleetAssessor
-from metrics.fleet.group_failures import failing_releases, outages
 from metrics.fleet.peers import PeerComparison
+from metrics.fleet.shared_faults import failing_releases, outages
 from testbed.real.fleet_nodes import errors, seen, slow
 
 TWO = [0] * 5 + [1] * 5

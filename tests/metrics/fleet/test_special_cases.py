@@ -30,7 +30,7 @@ def one_of_three_has_many_open_requests():
 
 CASES = [  # the scenario, its right result, and the name and value that turn the rule off
     (a_slight_fault_has_faded, [], "evidence.LONGER_MAX", 1e9),
-    (a_zone_fails_from_the_start, [0], "group_failures.OTHER_ZONE_MORE", 1.0),
+    (a_zone_fails_from_the_start, [0], "group_failures.ZONE_MARGIN", 1.0),
     (one_of_three_has_many_open_requests, [2], "gauges.PRIOR_PEERS", 0.0),
 ]
 

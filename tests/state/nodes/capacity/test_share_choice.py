@@ -22,14 +22,14 @@ def group(windows, **fields):
     return Group(past, np.arange(4) > 0, 4, 0.0, 5.0, 1.0, **fields)
 
 
-def outlook(windows, failed=0.3, share=1.0, noticed=1.0, **fields):
+def curve(windows, failed=0.3, share=1.0, noticed=1.0, **fields):
     good, took_s = RATE * (1.0 - failed), windows[0][1]
     bad = BadServer(share, good * took_s, good, failed, noticed=noticed, worst_s=took_s)
-    return share_choice.outlook(bad, group(windows, **fields), 4.0 * RATE)
+    return share_choice.cost_curve(bad, group(windows, **fields), 4.0 * RATE)
 
 
 def best(windows, lowest=0.0, *, has_weight=True, **fields):
-    return share_choice.best_share(outlook(windows, **fields), lowest, has_weight=has_weight)
+    return share_choice.best_share(curve(windows, **fields), lowest, has_weight=has_weight)
 
 
 def test_a_load_that_the_peers_have_carried_allows_a_drain():
@@ -47,7 +47,7 @@ def test_a_worse_fault_is_worth_a_larger_step():
 def test_only_a_severe_fault_is_worth_a_second_try():
     """The peers have room in both cases."""
     for failed, expected in ((1.0, 0.0), (0.05, 1.0)):
-        forecast = outlook(CARRIED_MORE, failed=failed)
+        forecast = curve(CARRIED_MORE, failed=failed)
         assert share_choice.best_share(forecast, 0.0, has_weight=True, is_cautious=True) == expected
 
 
@@ -57,7 +57,7 @@ def test_only_a_severe_fault_is_worth_a_second_try():
 )
 def test_a_clear_gain_is_worth_a_small_step_beyond_the_room(failed, doubts, is_lowered):
     """The peers can probably take the requests, but IACE is not sure. After an undo it must be."""
-    forecast = outlook(CARRIED_MORE, failed=failed)._replace(room=room.Room(Limit.QUEUES, 0.8, 1.0, 1.0))
+    forecast = curve(CARRIED_MORE, failed=failed)._replace(room=room.Room(Limit.QUEUES, 0.8, 1.0, 1.0))
     share = share_choice.best_share(forecast, 0.0, has_weight=True, **doubts)
     assert (share < 0.8) == is_lowered
     assert forecast.added_rate(share) <= 0.12 * 4.0 * RATE
@@ -65,28 +65,28 @@ def test_a_clear_gain_is_worth_a_small_step_beyond_the_room(failed, doubts, is_l
 
 def test_no_gain_is_worth_a_step_in_a_nearly_full_service():
     """The latest forecast is calm, but most recent ones have found no room."""
-    forecast = outlook(CARRIED_MORE, failed=1.0)._replace(room=room.Room(Limit.NEARLY_FULL, 1.0, 1.0, 1.0))
+    forecast = curve(CARRIED_MORE, failed=1.0)._replace(room=room.Room(Limit.NEARLY_FULL, 1.0, 1.0, 1.0))
     assert share_choice.best_share(forecast, 0.0, has_weight=True) == 1.0
 
 
 def test_one_odd_forecast_does_not_move_the_costs():
     """It sees a queue that the two before it did not."""
-    calm = outlook(CARRIED_MORE)
-    assert share_choice.steady_costs_s([calm, calm, outlook(QUEUEING)]) == pytest.approx(calm.costs_s)
+    calm = curve(CARRIED_MORE)
+    assert share_choice.steady_costs_s([calm, calm, curve(QUEUEING)]) == pytest.approx(calm.costs_s)
 
 
 @pytest.mark.parametrize(("now_s", "is_undone"), [(0.5, False), (3.0, True)])
 def test_an_undo_waits_until_users_fare_worse_than_with_the_fault(now_s, is_undone):
     """The forecast sees an overload in both cases, but a queue by chance looks the same at first."""
-    forecast = outlook(OVERLOADED, share=0.1)
+    forecast = curve(OVERLOADED, share=0.1)
     forecast = forecast._replace(peers=forecast.peers._replace(cost_now_s=now_s))
     assert share_choice.is_worth_undoing(forecast, 1.0) == is_undone
 
 
 def test_a_lasting_forecast_of_an_overload_needs_no_measured_harm():
     """The peers lack room, and the recent forecasts agree that the lower weight costs users more."""
-    assert share_choice.is_risk_without_gain(outlook(OVERLOADED, share=0.1), 1.0)
-    assert not share_choice.is_risk_without_gain(outlook(CARRIED_MORE, share=0.1), 1.0)
+    assert share_choice.is_risk_without_gain(curve(OVERLOADED, share=0.1), 1.0)
+    assert not share_choice.is_risk_without_gain(curve(CARRIED_MORE, share=0.1), 1.0)
 
 
 @pytest.mark.parametrize(
@@ -96,18 +96,18 @@ def test_a_lasting_forecast_of_an_overload_needs_no_measured_harm():
 )
 def test_a_drain_ends_only_if_users_gain(best_s, full_s, is_demand_rising, ends):
     """A request costs 1 s with the drain. The server can only return with all of its requests."""
-    forecast = outlook(STEADY, share=0.0)._replace(costs_s=np.array([1.0, best_s, full_s, 1.0]))
+    forecast = curve(STEADY, share=0.0)._replace(costs_s=np.array([1.0, best_s, full_s, 1.0]))
     assert share_choice.is_worth_ending(forecast, is_demand_rising=is_demand_rising) == ends
 
 
 def test_windows_with_other_requests_do_not_hide_the_room():
     """A scan has brought many light requests. The peers work no more than before, and are not full."""
-    assert outlook([(RATE / 2.5, 0.1)] * 18 + [(RATE, 0.04)] * 6).room.needed < 1.0
+    assert curve([(RATE / 2.5, 0.1)] * 18 + [(RATE, 0.04)] * 6).room.needed < 1.0
 
 
 def test_a_drain_takes_the_place_of_the_lowest_weight_if_the_peers_have_room():
     """Otherwise a mild fault would stay at that weight, since the last step gains less than a change costs."""
-    forecast = outlook(CARRIED_MORE)
+    forecast = curve(CARRIED_MORE)
     forecast.costs_s[0] = 1.001 * forecast.costs_s[1]
     assert share_choice.best_share(forecast, 0.0, has_weight=True) == 0.0
 
@@ -122,7 +122,7 @@ def test_the_limits_bound_the_share():
 def test_peers_that_queue_get_nothing_more():
     """That holds even if the server fails every request, and the room names the reason."""
     assert best(QUEUEING, failed=1.0) == 1.0
-    assert outlook(QUEUEING).room.limit is Limit.NEARLY_FULL
+    assert curve(QUEUEING).room.limit is Limit.NEARLY_FULL
 
 
 def test_an_undo_is_the_same_decision():
@@ -133,22 +133,22 @@ def test_an_undo_is_the_same_decision():
 def test_the_limit_of_the_balancer_bounds_the_capacity():
     """Peers with 40 open requests show no queue, but `maxconn 42` leaves them no room."""
     windows = [(RATE, 2.0)] * 24
-    assert outlook(windows, request_limit=42).room.limit is Limit.NEARLY_FULL
-    assert outlook(windows, request_limit=500).room.limit is Limit.QUEUES
+    assert curve(windows, request_limit=42).room.limit is Limit.NEARLY_FULL
+    assert curve(windows, request_limit=500).room.limit is Limit.QUEUES
 
 
 def test_many_open_requests_without_a_queue_are_not_called_full(monkeypatch):
     """A hundred open requests say nothing about the capacity, so the peers get a little more."""
     monkeypatch.setitem(globals(), "RATE", 500.0)
     windows = [(RATE, 0.2)] * 24
-    assert outlook(windows).room.limit is Limit.QUEUES
+    assert curve(windows).room.limit is Limit.QUEUES
     assert 0.4 < best(windows, failed=1.0) < 1.0
 
 
 def test_what_cannot_be_undone_promptly_needs_more_room():
     """A source that shows an overload late allows no more than a change that is for good."""
     windows = [(RATE, 1.0)] * 24
-    prompt, late = (outlook(windows, is_seen_promptly=seen).room for seen in (True, False))
+    prompt, late = (curve(windows, is_seen_promptly=seen).room for seen in (True, False))
     assert prompt.needed < prompt.needed_for_good == late.needed <= prompt.unnoticed
     assert prompt.allows(prompt.needed, is_reversible=True)
     assert not prompt.allows(prompt.needed, is_reversible=False)
@@ -159,14 +159,14 @@ def test_what_cannot_be_undone_promptly_needs_more_room():
 )
 def test_no_gain_is_worth_more_than_the_room_without_a_quick_test(has_weight, is_seen_promptly):
     """The server fails every request, and the peers could probably take them all."""
-    forecast = outlook(CARRIED_MORE, failed=1.0, is_seen_promptly=is_seen_promptly)
+    forecast = curve(CARRIED_MORE, failed=1.0, is_seen_promptly=is_seen_promptly)
     forecast = forecast._replace(room=room.Room(Limit.QUEUES, 0.8, 0.8, 0.8))
     assert share_choice.best_share(forecast, 0.0, has_weight=has_weight) >= 0.8
 
 
 def test_no_gain_is_worth_a_step_beyond_the_probable_capacity():
     """The forecast promises that every step saves most of the cost."""
-    forecast = outlook(QUEUEING, failed=1.0)
+    forecast = curve(QUEUEING, failed=1.0)
     forecast = forecast._replace(costs_s=0.01 + forecast.shares**8, room=room.Room(Limit.QUEUES, 0.8, 1.0, 1.0))
     assert forecast.peers_rates[-3] > forecast.peers.probable_capacity
     assert share_choice.best_share(forecast, 0.0, has_weight=True) == 1.0
@@ -179,7 +179,7 @@ def test_no_gain_is_worth_a_step_beyond_the_probable_capacity():
 )
 def test_an_overload_needs_both_a_forecast_and_a_measurement(windows, before_s, is_overloaded):
     """How bad the fault is plays no part."""
-    assert share_choice.is_overloaded(outlook(windows, failed=1.0, share=0.0), before_s) is is_overloaded
+    assert share_choice.is_overloaded(curve(windows, failed=1.0, share=0.0), before_s) is is_overloaded
 
 
 def test_a_service_that_is_always_slow_is_not_taken_for_a_collapsed_one():
@@ -189,9 +189,9 @@ def test_a_service_that_is_always_slow_is_not_taken_for_a_collapsed_one():
 
 def test_sessions_move_only_for_a_gain_and_into_room():
     """Their last requests save three seconds each, or nothing."""
-    assert share_choice.is_worth_moving(outlook(CARRIED_MORE, share=0.0), RATE, 3.0)
-    assert not share_choice.is_worth_moving(outlook(CARRIED_MORE, share=0.0), RATE, 0.0)
-    assert not share_choice.is_worth_moving(outlook(QUEUEING, share=0.0), RATE, 3.0)
+    assert share_choice.is_worth_moving(curve(CARRIED_MORE, share=0.0), RATE, 3.0)
+    assert not share_choice.is_worth_moving(curve(CARRIED_MORE, share=0.0), RATE, 0.0)
+    assert not share_choice.is_worth_moving(curve(QUEUEING, share=0.0), RATE, 3.0)
 
 
 def test_a_surge_counts_at_once_and_a_lull_does_not():
@@ -202,7 +202,7 @@ def test_a_surge_counts_at_once_and_a_lull_does_not():
 
 def test_two_windows_give_no_forecast():
     """They cannot tell a trend from chance."""
-    assert outlook(STEADY[:2]) is None
+    assert curve(STEADY[:2]) is None
 
 
 @pytest.mark.parametrize(
