@@ -78,7 +78,7 @@ def has_metric(recording, expected):
 def isolated():
     """Returns the servers that a backtest of a recording isolates; equal recordings share one backtest."""
     results = {}
-    config = Config.model_validate({"isolation": {"checks_capacity": False}})  # some files also show the peers' load
+    config = Config()
 
     def backtest(recording):
         arrays = (recording.times_s - TIMES_S[0], recording.values)

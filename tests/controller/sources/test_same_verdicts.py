@@ -50,8 +50,6 @@ kind = "fleet"
 url = "{url}"
 [schedule]
 interval_s = 15
-[isolation]
-checks_capacity = false  # the peers of the slowest services are busy
 [fleet]
 group = ["job"]
 [fleet.signals.errors]

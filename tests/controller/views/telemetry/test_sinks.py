@@ -1,6 +1,7 @@
 """Destinations of telemetry: a selection for the own store, everything for InfluxDB, independent of each other."""
 
 import logging
+import random
 import subprocess
 import sys
 from contextlib import closing
@@ -80,6 +81,20 @@ def test_unsent_data_is_counted_and_sent_later(opened, plant, caplog):
     reopened = opened({"influxdb": {"url": NOWHERE}})
     assert reopened.accounts()["influxdb"].buffered == buffered
     reopened.close()
+
+
+@pytest.mark.parametrize(("spool_mib", "is_all_kept"), [(1, False), (4, True)])
+def test_the_spool_keeps_to_its_limit(opened, spool_mib, is_all_kept):
+    """InfluxDB is away, and the events take 2 MB even when they are compressed. What is dropped is counted."""
+    sinks = opened({"influxdb": {"url": NOWHERE, "spool_mib": spool_mib, "batch_points": 10}})
+    noise = random.Random(1)
+    for number in range(2000):
+        event = Event(EventKind.HOST_CLEARED, float(number), {"host": "a", "reason": noise.randbytes(1000).hex()})
+        sinks.event(Recorded(number, "hash", event))
+    sinks.close()
+    account = sinks.accounts()["influxdb"]
+    assert account.buffered + account.dropped == 2000
+    assert (account.dropped == 0) == is_all_kept
 
 
 def test_influxdb_is_not_used_without_a_url(opened, plant, tmp_path):

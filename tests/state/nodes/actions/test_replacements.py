@@ -112,20 +112,23 @@ def test_pod_is_needed_while_it_is_of_use_and_its_peers_lack_room(duration_s, qu
 @pytest.mark.parametrize(
     ("bad", "settings", "expected"),
     [
-        (["s1", "s3"], {"cordon_mode": "act"}, (0, 0, 0)),
-        (["s1", "s2"], {}, (1, 1, 0)),
-        (["s1", "s2"], {"cordon_mode": "act"}, (1, 0, 1)),
-        (["s1", "s2"], {"cordon_mode": "observe"}, (1, 0, 0)),
-        (["s1", "s2"], {"cordon_mode": "act", "cordon": Cordon.FORBIDDEN}, (1, 0, 0)),
-        (["s1", "s2"], {"cordon_mode": "act", "mode": Mode.OBSERVE}, (0, 0, 0)),
-        (["s1", "s2", "s3", "s4"], {"cordon_mode": "act"}, (2, 0, 1)),
+        (["s1", "s3"], {"cordon_mode": "act"}, {}),
+        (["s1", "s2"], {}, {"avoided": 1, "awaiting approval": 1}),
+        (["s1", "s2"], {"cordon_mode": "act"}, {"avoided": 1, "cordoned": 1}),
+        (["s1", "s2"], {"cordon_mode": "observe"}, {"avoided": 1}),
+        (["s1", "s2"], {"cordon_mode": "act", "cordon": Cordon.FORBIDDEN}, {"avoided": 1}),
+        (["s1", "s2"], {"cordon_mode": "act", "mode": Mode.OBSERVE}, {}),
+        (["s1", "s2"], {"cordon_mode": "act", "cordons_max": 0}, {"avoided": 1}),
+        (["s1", "s2", "s3", "s4"], {"cordon_mode": "act"}, {"avoided": 2, "cordoned": 1}),
+        (["s1", "s2", "s3", "s4"], {"cordon_mode": "act", "cordons_max": 2}, {"avoided": 2, "cordoned": 2}),
     ],
 )
 def test_bad_host_is_avoided_and_cordoned_as_allowed(bad, settings, expected):
-    """The figures are the avoided hosts, the requests for approval, and the cordons."""
+    """The figures count hosts."""
     stage = governed(14, bad, **settings)
     placement = stage.plant.placement
-    assert (len(placement.bad_hosts), len(stage.state.requests), len(placement.cordons_s)) == expected
+    hosts = {"avoided": placement.bad_hosts, "awaiting approval": stage.state.requests, "cordoned": placement.cordons_s}
+    assert {state: len(names) for state, names in hosts.items() if names} == expected
 
 
 @pytest.mark.parametrize("end", ["time limit", "restore", "uncordon"])

@@ -266,10 +266,10 @@ def test_modes_apply(repaired_soon, mode):
     assert fleet.calls == RESTARTED * (mode == "approve")
 
 
-@pytest.mark.parametrize("budget", ["server", "service"])
-def test_budgets_outlast_the_controller(repaired_soon, budget):
+@pytest.mark.parametrize(("budget", "setting"), [("server", "server_per_hour"), ("service", "service_per_hour")])
+def test_budgets_outlast_the_controller(repaired_soon, budget, setting):
     """They are in the journal."""
-    fleet = repaired_soon(settings={"isolation": {"probation_ticks": 10}}, **{f"{budget}_per_hour": 1})
+    fleet = repaired_soon(settings={"isolation": {"probation_ticks": 10}}, **{setting: 1})
     fleet.servers.suffer(ERRORS, "web2")
     fleet.until_event(E.REPAIR_JUDGED)
     fleet.restart()
