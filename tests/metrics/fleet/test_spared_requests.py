@@ -60,6 +60,7 @@ class Estimated:
             latest = governed.latest
             points = self._estimate.tick(latest.plant_time_s, latest.topology, latest.servers, latest.findings)
             self.sums.update({series.removeprefix("node.web1."): value for series, value in points.items()})
+            self.sums["avoided"] = self.sums["avoided_failed"] + self.sums["avoided_slow"]
             for event in governed.events[earlier:]:
                 if isolation := self._history.apply(event):
                     self._estimate.note(isolation.outcome)

@@ -1,6 +1,7 @@
 """The ticks of an incident have only one service."""
 
-from dataclasses import fields, replace
+from annotationlib import Format, get_annotations
+from dataclasses import replace
 
 import numpy as np
 from virtual_fleet import VirtualFleet
@@ -18,7 +19,9 @@ def test_no_table_names_a_server_of_another_service():
     services = observation.topology.clusters
     topology = Topology(nodes, services, observation.topology.cluster_of, services, observation.topology.cluster_of)
     by_server = dict.fromkeys(nodes, 1)
-    tables = {item.name: by_server for item in fields(observation.fleet.servers) if "Mapping[NodeId" in item.type}
+    annotations = get_annotations(type(observation.fleet.servers), format=Format.STRING)
+    names = [name for name, annotation in annotations.items() if "Mapping[NodeId" in annotation]
+    tables = dict.fromkeys(names, by_server)
     observation = replace(observation, topology=topology, fleet=observation.fleet.with_servers(**tables))
     (tick,) = ticks_of("shop", [(observation, 0.0, False)])
     assert tuple(tick.servers.addresses) == tick.topology.nodes
