@@ -75,8 +75,8 @@ def has_metric(recording, expected):
 
 
 @pytest.fixture(scope="module")
-def isolated():
-    """Returns the servers that a backtest of a recording isolates; equal recordings share one backtest."""
+def decided():
+    """Returns what a backtest of a recording does to which servers; equal recordings share one backtest."""
     results = {}
     config = Config()
 
@@ -86,18 +86,22 @@ def isolated():
         key = (repr(names), *(array.round(2).tobytes() for array in arrays))
         if key not in results:
             outcomes, _, _ = recorded_fleet.judge(recording, {"default": config}, reference_g=1.5)
-            results[key] = list(would_be_isolated(outcomes[0]))
+            refused = {refusal["subject"]: refusal["guard"] for refusal in outcomes[0]["withheld"]}
+            results[key] = refused | dict.fromkeys(would_be_isolated(outcomes[0]), "isolated")
         return results[key]
 
     return backtest
 
 
 @pytest.mark.parametrize("name", TEMPLATES)
-def test_saved_file_is_read_correctly(read, isolated, name):
-    """The servers, times and values are right without any option, and only the bad server is isolated."""
+def test_saved_file_is_read_correctly(read, decided, name):
+    """The servers, times and values are right without any option, and only the bad server is isolated.
+
+    HAProxy's statistics have requests without their durations here, so the room of the peers is unknown.
+    """
     recording = read(filled(TEMPLATES[name]))
     assert recording.nodes == NODES
     np.testing.assert_allclose(recording.times_s[: len(TIMES_S)], TIMES_S, rtol=0, atol=0.01)
     assert has_metric(recording, VALUES)
     assert "$w" not in TEMPLATES[name] or has_metric(recording, OTHER_VALUES)
-    assert isolated(recording) == ["web-4"]
+    assert decided(recording) == {"web-4": "capacity_unknown" if "$requests" in TEMPLATES[name] else "isolated"}

@@ -82,11 +82,13 @@ def sums(requests, step_s, weights=None, at_s=None):
 
 
 def backtest(*options):
-    """The servers that `iace backtest` would isolate."""
+    """The servers that a backtest would isolate if their peers had room. In the slowest services these are busy."""
     with redirect_stdout(io.StringIO()) as output:
         assert main(["backtest", *map(str, options), "--format", "json"]) == 0
-    decisions = json.loads(output.getvalue())["configurations"][0]["decisions"]
-    return {NAMES.index(own["subject"].split("/")[-1]) for own in decisions if own["kind"] == "ISOLATION_INTENDED"}
+    (outcome,) = json.loads(output.getvalue())["configurations"]
+    servers = {decision["subject"] for decision in outcome["decisions"] if decision["kind"] == "ISOLATION_INTENDED"}
+    servers |= {refusal["subject"] for refusal in outcome["withheld"] if refusal["guard"] == "capacity"}
+    return {NAMES.index(server.split("/")[-1]) for server in servers}
 
 
 def by_single_requests(requests, _directory):
@@ -102,8 +104,7 @@ def by_table(requests, directory):
         cells = f"s{SERVICE_OF[at[1]]},{NAMES[at[1]]},{total[at]},{counts[2][at]},{counts[1][at]},{mean_ms}"
         lines.append(f"{1_772_524_800 + STEP_S * at[0]:.0f},{cells}")
     (directory / "table.csv").write_text("\n".join(lines) + "\n", encoding="utf-8")
-    (directory / "iace.toml").write_text("isolation.checks_capacity = false\n", encoding="utf-8")  # as in `CONFIG`
-    return backtest("--from", directory / "table.csv", "--config", directory / "iace.toml")
+    return backtest("--from", directory / "table.csv")
 
 
 def by_histograms(requests, directory):
