@@ -4,7 +4,7 @@ import re
 
 import dashboard_stage
 import pytest
-from dashboard_story import BAD_NODE, BAD_SERVER, HELD_SERVER, REDUCED_SERVER, RUNS_EVERY_S, START_S
+from dashboard_story import BAD_NODE, BAD_SERVER, HELD_SERVER, REDUCED_SERVER, RUNS_EVERY_S, SEARCH, START_S
 
 from state.machine.event import EventKind
 from testbed.grafana.dashboards import BOARDS, legend_of, panels_of
@@ -137,6 +137,17 @@ def test_nothing_is_cut_or_empty_when_it_is_drawn(stage, name, width, tmp_path):
 
 def test_the_parameters_are_drawn_with_their_names(stage):
     assert {name.strip() for name in stage.at(stage.cluster, "calm", "overview").graph("Parameters")} >= {"λ1", "λ2"}
+
+
+def test_a_search_is_shown_with_its_receipt(stage):
+    """The overview says what it is doing."""
+    (search,) = stage.at(stage.cluster, "node back", "overview").table("Search for better parameters")
+    assert {column: cell.text for column, cell in search.items()} == {
+        "KPIs": SEARCH.kpis,
+        "Parameters": SEARCH.parameters,
+        "The search is": SEARCH.activity,
+        "Receipt": SEARCH.receipt,
+    }
 
 
 def test_a_bad_node_is_named_at_the_top(stage):

@@ -21,10 +21,13 @@ from controller.loop.run import Job, execute
 from controller.runtime.clock import SteadyClock, SystemClock
 from controller.sources.detection.by_counters import BalancerEvidence
 from controller.sources.services import Services
+from controller.views.report.event_text import receipt_text
 from controller.views.report.progress import RunConsole
 from controller.views.telemetry.final_metrics import FinalMetrics
 from metrics.export.exporter import Exporter
+from metrics.export.snapshot import SearchSample
 from metrics.limit_forecast import LimitForecast
+from state.healing import Activity
 from state.machine.event import EventKind, Phase
 from testbed.real.governing import Governing
 from testbed.real.waiting import until
@@ -39,6 +42,9 @@ DATABASE = "iace"
 BAD_NODE, BAD_SERVER, HELD_SERVER, REDUCED_SERVER = "node-0017", "web/web3", "web/web6", "api/web1"
 PIPELINE = ("healthy", "ledger-fork", "healthy")
 RUNS_EVERY_S = 100
+SEARCH = SearchSample(
+    "gas", "lambda1 0.3", Activity.WATCHING.value, receipt_text({"steps": 4, "cost": (0.0, 0.1), "gain": (0.6, 0.9)})
+)
 
 
 class Story(Governing):
@@ -147,6 +153,7 @@ class ClusterStory(Story):
 
     plant_label = "chain"
     _forecasts = ()
+    _searches = ()
 
     def load(self):
         return load(None, {"plant": {"nodes": 24, "clusters": 3, "seed": 0}, "influxdb": self._influx})
@@ -158,8 +165,9 @@ class ClusterStory(Story):
         self.note("node out", after_s=30)
         self.until(lambda: self.node(BAD_NODE)["status"] == "healthy")
         self._forecasts = (LimitForecast("gas", 0.96, 0.95, 240, 240.0),)  # a real one needs ten minutes of drift
+        self._searches = (SEARCH,)  # the model heals this cluster without one
         self.note("node back", after_s=20)
-        self._forecasts = ()
+        self._forecasts = self._searches = ()
         self._suffer("cluster", cluster="cluster-01", magnitude=0.25, duration_ticks=60)
         self.until_event(EventKind.ISOLATION_BLOCKED)
         self.ticks(80)
@@ -176,7 +184,7 @@ class ClusterStory(Story):
 
     def _scrape(self, **changes):
         if self._forecasts:
-            changes["forecasts"] = self._forecasts
+            changes |= {"forecasts": self._forecasts, "searches": self._searches}
         super()._scrape(**changes)
 
     def _suffer(self, kind, **fault):
