@@ -17,8 +17,8 @@ _OF_CONNECTION = re.compile(r"\.(query|choices|[gs]et\.\w+)$")  # how KPIs and p
 
 def changed(old: Config, new: Config) -> tuple[str, ...]:
     """Paths of the settings that differ, sorted, such as "isolation.quorum"."""
-    before = dict(settings_by_path(old.with_all_settings().model_dump()))
-    after = dict(settings_by_path(new.with_all_settings().model_dump()))
+    before = _by_path(old)
+    after = _by_path(new)
     paths = {path for path in before.keys() | after.keys() if before.get(path) != after.get(path)}
     return tuple(sorted(paths | (_flap_limits(old) ^ _flap_limits(new))))
 
@@ -28,8 +28,19 @@ def fixed(path: str) -> bool:
     section, _, rest = path.partition(".")
     is_changeable = section in CHANGEABLE or path == "plant.mode"
     is_changeable &= not (section == "kpi" and rest.endswith(".side"))  # a new KPI needs new series in the stores
-    is_changeable &= not (section in ("kpi", "parameters") and _OF_CONNECTION.search(rest))
+    is_changeable &= not _is_of_connection(path)
     return not is_changeable or (section == "services" and ".fleet." in rest)
+
+
+def _by_path(config: Config) -> dict[str, object]:
+    """All settings, but no defaults for reading and writing: a new parameter of an adapter changes no connection."""
+    settings = dict(settings_by_path(config.with_all_settings().model_dump()))
+    declared = dict(settings_by_path(config.model_dump(include={"kpi", "parameters"}, exclude_defaults=True)))
+    return {path: value for path, value in settings.items() if path in declared or not _is_of_connection(path)}
+
+
+def _is_of_connection(path: str) -> bool:
+    return path.startswith(("kpi.", "parameters.")) and bool(_OF_CONNECTION.search(path))
 
 
 def _flap_limits(config: Config) -> set[str]:

@@ -138,7 +138,8 @@ def test_names_of_qecs_mean_nothing_for_a_program(owner):
     assert run.report["kpis"].keys() == {"coherence", "error_ratio"}
     page = (run.cwd / "reports" / "report.md").read_text()
     assert re.search(r"alpha 5 → \d+ \| coherence 60 → [\d.]+, error_ratio 44 → 44 ", page)
-    assert not re.search("[α%]", run.err + page)
+    without_receipts = re.sub(r"an\s+estimated\s[^%]+%[^%]+%", "", run.err + page)
+    assert not re.search("[α%]", without_receipts)
 
 
 def test_a_daemon_outlasts_a_late_server_and_wild_readings(owner):

@@ -480,9 +480,16 @@ def _measured_text(data: Json) -> str:
 
 def receipt_text(receipt: Json) -> str:
     """What a search has cost and gained, as estimates."""
-    cost, gain = ("{:.0f} to {:.0f} %".format(*(100.0 * share for share in receipt[name])) for name in ("cost", "gain"))
+    cost = _percent_range(*receipt["cost"])
+    gain = _percent_range(*receipt["gain"])
     steps = counted(receipt["steps"], "step")
     return f"the search's {steps} added an estimated {cost} to the violation with your values, and took off {gain}"
+
+
+def _percent_range(low: float, high: float) -> str:
+    """Such as "65 to 90 %", or "0 %" if both ends round alike."""
+    ends = dict.fromkeys(f"{100.0 * share:.0f}" for share in (low, high))
+    return f"{' to '.join(ends)} %"
 
 
 def with_receipt(data: Json) -> str:

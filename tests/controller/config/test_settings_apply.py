@@ -6,6 +6,7 @@ import time
 import pytest
 
 from controller.cli import main
+from controller.config.changes import changed, fixed
 from controller.config.loader import load
 from controller.config.policies import governor_settings, healing_policy
 from controller.runtime.data_dir import JOURNAL, new_run, run_numbers, settle_run
@@ -72,3 +73,21 @@ def test_a_service_overrides_the_limits_of_repairs_and_its_probe():
         "shop": ProbePolicy(protocol="tcp"),
         "api": ProbePolicy(),
     }
+
+
+@pytest.mark.parametrize(
+    ("table", "needs_restart"),
+    [({"min": 1, "max": 9}, []), ({"choices": [1, 2]}, ["parameters.threads.choices"])],
+)
+def test_a_reload_adds_and_removes_a_parameter_of_an_adapter(table, needs_restart):
+    """Only the way to read or write it needs a restart."""
+    settings = {
+        "plant": {"kind": "http", "url": "http://127.0.0.1:9"},
+        "kpi": {"wait_ms": {"side": "at_most", "healthy": 5}},
+        "parameters": {"pool": {"min": 2, "max": 80}},
+    }
+    fewer = load(None, settings, {})
+    more = load(None, settings | {"parameters": settings["parameters"] | {"threads": table}}, {})
+    for paths in (changed(fewer, more), changed(more, fewer)):
+        assert paths
+        assert list(filter(fixed, paths)) == needs_restart
