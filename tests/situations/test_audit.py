@@ -102,6 +102,15 @@ def test_the_servers_own_counters_prove_neither_health_nor_capacity():
 
 
 @pytest.mark.proof
+def test_a_scraped_response_time_covers_its_window_after_a_drain():
+    """IACE then also reads the newest scrape, in which the slow pod has hardly any requests."""
+    service = Service(3800176, 3, 2, 0.05, 8.0, "steady", has_weights=False, faulty=0, length_s=340.0)
+    late = Change(Kind.FAULT, ("web2",), 111.0, 340.0, "0.5 s late")
+    (record,) = audited([Situation(Setup.PODS, service, (late,))])
+    assert untrue_claims_of_speed(record) == []
+
+
+@pytest.mark.proof
 def test_buckets_show_that_peers_are_idle():
     """The histograms lack their `_sum`. With unknown load, one of five pods would have to stay."""
     fault = BROKEN._replace(fault="30 % errors")

@@ -61,6 +61,8 @@ def with_traffic(observation: Observation, scrape: Scrape, moment: Moment) -> Ob
         return observation
     took = took / window_s
     rate, interval_s, group = durations.of[0] / window_s, scrape.survey.interval_s, topology.cluster_of
+    # Texts state their mean for the tick's window, so these never come from the newest scrape.
+    sums = np.array([[rate, 1000.0 * (took * slow.unit_s)]]) * window_s
     if interval_s >= SCRAPE_MIN_S and _is_any_withheld(fleet.servers):
         newest = replace(moment, now_s=moment.now_s + interval_s)
         with suppress(PlantError):
@@ -78,7 +80,6 @@ def with_traffic(observation: Observation, scrape: Scrape, moment: Moment) -> Ob
             error_share = np.fmax(error_share, counts.bad[0] / np.maximum(counts.of[0], 1.0))
     errors = rate * np.minimum(error_share, 1.0)
     busy = took * slow.unit_s
-    sums = np.array([[rate, 1000.0 * busy]]) * window_s
     # A few requests in a wide bucket can put an estimate off by far, so no text states it as a service's mean.
     untimed = np.where(is_estimated, np.inf, 0.0)[None]
     started = rate + waiting / window_s
