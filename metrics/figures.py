@@ -45,8 +45,8 @@ class Account:
         slow_share: the share of requests that were slow; NaN if no signal shows that.
         slow_samples: the requests or seconds that this share rests on.
         has_just_begun: whether IACE has counted for less than the shortest window.
-        may_have_lost_users: whether enough requests are late to change the share, although they make no blind spot:
-            a few in a small service, or those at a drained server. Screens say so, but no verdict waits.
+        may_have_lost_users: whether enough requests were late in the window to change the share, even without a blind
+            spot: a few in a small service, or those at a drained server. Screens say so, but no verdict waits.
         has_long_waits: whether answers take so long that users may leave unseen, even if that is usual. Screens say so.
         least_share: the lowest possible share of failures, if frequent reloads may have inflated `share`; else NaN.
             Screens state it instead.

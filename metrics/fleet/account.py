@@ -29,7 +29,7 @@ from metrics.fleet.request_moves import waiting_requests
 from metrics.fleet.slow_requests import Slowness, slowness
 from metrics.fleet.windows import USUAL_WINDOWS_S, WINDOW_SCRAPES
 from metrics.kpi import ERROR_RATIO
-from metrics.observation import ANSWER_S, Bools, Count, Fleet, Floats, NodeId, ServiceRequests, Topology
+from metrics.observation import ANSWER_S, Bools, Count, Fleet, Floats, NodeId, ServiceId, ServiceRequests, Topology
 from metrics.small_arrays import clipped, has_all, has_any
 
 HANGING_SHARE = 0.5  # of a server's requests; if more are overdue, they count as failed before they time out
@@ -100,6 +100,7 @@ class Accounts:
         self._departures: list[Departure] = []
         if previous is not None and self._users is None and self.windows_s and previous.windows_s == self.windows_s:
             self._departures = previous.departures(topology, at_s)
+        self._doubted_at_s = {} if previous is None else previous.doubts(at_s)
         self.first_requests: dict[NodeId, FirstRequests] = {}
         if self.windows_s and not has_all(fleet.servers.serving):
             earlier = {} if previous is None else previous.first_requests
@@ -124,6 +125,15 @@ class Accounts:
             and departure.service in later.services
             and 0.0 <= later_s - departure.at_s < self.windows_s[-1]
         ]
+
+    def doubts(self, later_s: float) -> dict[ServiceId, float]:
+        """Return when each service last had many late requests, if the middle window of a later tick covers that."""
+        if self._users is None or self._users.late is None:
+            return {}
+        services = self._topology.services
+        latest = {services[index]: self._at_s for index in np.flatnonzero(self._has_late_requests).tolist()}
+        window_s = self.windows_s[self.middle]
+        return {name: at_s for name, at_s in (self._doubted_at_s | latest).items() if 0.0 <= later_s - at_s <= window_s}
 
     def of_service(self, service: int, window: int | None = None) -> Account | None:
         """The account of the service at this index; None if nothing counts failed requests."""
@@ -394,8 +404,14 @@ class Accounts:
         late = self._late_requests(users, PATIENCE_S)
         return np.asarray(late > np.maximum(late_min, LATE_SHARE_MAX * users.requests[self.middle]))
 
-    @cached_property
+    @property
     def _may_have_lost_users(self) -> Bools:
+        """bool[S], whether many requests were late at any time in the window. Their end may have left no trace."""
+        was_doubted = np.array([name in self._doubted_at_s for name in self._topology.services], np.bool_)
+        return self._has_late_requests | was_doubted
+
+    @cached_property
+    def _has_late_requests(self) -> Bools:
         """bool[S], whether the late requests could change the share of failures, if users wait until a timeout."""
         users = self._users
         if users is None or users.late is None:

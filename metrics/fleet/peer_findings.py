@@ -342,7 +342,8 @@ class PeerFindings(Findings):
         """A node's response time beside its peers'. A longer window is used unless the latest one is slow."""
         is_slow_now = bool(times.own_ms[node] > times.limit_ms[node])
         own_ms, peers_ms = stated_times_ms(self.fleet, self.topology, node, lasting=not is_slow_now)
-        if math.isnan(own_ms):
+        # The windows that have enough answers for a mean may lie before the slowness, and would contradict it.
+        if math.isnan(own_ms) or (is_often_slow and own_ms <= peers_ms):
             return "often slower than usual" if is_often_slow else "too few answers for a response time"
         return f"response time {own_ms:.0f} ms" if math.isnan(peers_ms) else response_times(own_ms, peers_ms)
 

@@ -358,6 +358,18 @@ def test_a_few_late_requests_leave_a_small_service_in_doubt(requests, uncertain,
     assert (account.may_have_lost_users, account.blind_spot, account.share) == (expected, None, 0.0)
 
 
+def test_a_doubt_lasts_while_the_window_has_the_late_requests():
+    """Their users may have left, and the balancer then counts them as good answers."""
+    observation = seen(errors(NONE, EVEN))
+    latest = None
+    doubted_at = []
+    for second in range(30):
+        users = balancer(15, 0, late=0 * LONGER, uncertain=np.array([2.0 if second == 5 else 0.0]))
+        latest = Accounts(observation.fleet.with_counts(service_requests=users), observation.topology, second, latest)
+        doubted_at += [second] * latest.of_service(0).may_have_lost_users
+    assert doubted_at == list(range(5, 5 + round(WINDOWS_S[1]) + 1))
+
+
 @pytest.mark.parametrize(("failed", "hidden", "least_share"), [(10, 150, 0.1), (10, 15, math.nan), (0, 150, math.nan)])
 def test_frequent_reloads_leave_a_lower_bound(failed, hidden, least_share):
     """The balancer has counted 150 requests of the window, and the hidden ones may all have been good."""
