@@ -38,11 +38,6 @@ class Ewma:
         return self.value
 
 
-def clipped(values: NDArray[np.float64], low: float, high: float) -> NDArray[np.float64]:
-    """The same as `numpy.clip`, which takes several times as long at N = 50."""
-    return np.minimum(np.maximum(values, low), high)
-
-
 def mean(values: NDArray[np.float64]) -> float:
     """The mean of a row of at least one number; `numpy.mean` takes several times as long at N = 50."""
     return float(np.add.reduce(values)) / len(values)

@@ -35,7 +35,8 @@ def indices_of(values: NDArray[Any]) -> NDArray[np.intp]:
 
 def clipped(values: _Floats | float, lowest: _Floats | float, highest: _Floats | float) -> _Floats:
     """Return `np.clip(values, lowest, highest)`."""
-    return np.minimum(np.maximum(values, lowest), highest)
+    raised = np.maximum(values, lowest)
+    return np.minimum(raised, highest)
 
 
 def nan_as_zero[AnyFloat: np.floating[Any]](values: NDArray[AnyFloat]) -> NDArray[AnyFloat]:

@@ -51,7 +51,9 @@ def _spectrum(rows: Floats) -> Floats:
     rest /= np.where(spread > 0.0, spread, 1.0)
     # An outlier has a flat spectrum that hides peaks. A sine reaches only 1.4 standard deviations and is not clipped.
     np.clip(rest, -3.0, 3.0, out=rest)
-    power: Floats = np.abs(np.fft.rfft(rest * np.hanning(len(rows))[:, np.newaxis], axis=0)) ** 2
+    windowed = rest * np.hanning(len(rows))[:, np.newaxis]
+    spectrum = np.fft.rfft(windowed, axis=0)
+    power: Floats = np.abs(spectrum) ** 2
     return power
 
 

@@ -152,7 +152,9 @@ class Transactions:
         active = standing.active
         # A sum instead of a dot product: BLAS splits those over threads, which changes their last bits.
         mean = float(np.add.reduce(balances * active)) / max(standing.active_nodes, 1)
-        rate = np.minimum(np.maximum(balances * (1.0 / max(mean, 1.0)), 0.5), 1.5) * active
+        relative_balances = balances * (1.0 / max(mean, 1.0))
+        at_least_half = np.maximum(relative_balances, 0.5)
+        rate = np.minimum(at_least_half, 1.5) * active
         total = float(np.add.reduce(rate))
         if total > 0.0:
             rate *= OFFERED_LOAD * demand * rate.size / total

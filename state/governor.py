@@ -7,7 +7,7 @@ its actions, and passes the plant's replies back as stimuli. All times are plant
 """
 
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import asdict, dataclass, field, replace
+from dataclasses import dataclass, field, replace
 from functools import cache, partial
 from typing import TYPE_CHECKING, Self
 
@@ -16,12 +16,13 @@ from metrics.observation import Capability, Observation, ServiceId
 from state import governor_inputs as inputs
 from state.action import RELOAD, ExemptionKind, Isolate, ProbeServer, Refusal, Restore
 from state.exit_codes import PhaseVerdict
-from state.governor_inputs import EVIDENCE_MAX_S, Decision, Draft, known
+from state.governor_inputs import EVIDENCE_MAX_S, Decision, Draft
 from state.healing import Activity, HealingPolicy, Trials
 from state.journal.records import STATE_VERSION, DurableState
 from state.journal.repair_records import AFTER_PROGRAM_BEGAN
 from state.journal.replay import RETRIED, SELF_ENDING
-from state.machine.event import BEFORE_GOVERNING, EventKind, Phase
+from state.machine import event_fields as ev
+from state.machine.event import BEFORE_GOVERNING, Event, EventKind, Phase
 from state.machine.return_causes import ReturnCause
 from state.machine.state_machine import EXCURSIONS, PhaseMachine
 from state.nodes.actions.intents import restore
@@ -258,14 +259,14 @@ class Governor:
                 self._take_command(draft, stimulus)
             case inputs.Started(epoch, capabilities, facts):
                 self._capabilities = capabilities
-                draft.record(EventKind.RUN_STARTED, epoch=epoch, **facts)
+                draft.record(ev.RunStarted, epoch=epoch, **facts)
             case inputs.Restarted():
                 self._resume_after_restart(draft, stimulus)
             case inputs.ConfigReloaded():
                 self._resume_after_reload(draft, stimulus)
             case inputs.PlantLost(reason):
                 self._assessment = None
-                draft.record(EventKind.PLANT_LOST, reason=reason)
+                draft.record(ev.PlantLost, reason=reason)
             case inputs.ProbeUndone():
                 self._restore_probed_node(draft, stimulus)
             case inputs.WindowClosing():
@@ -282,7 +283,7 @@ class Governor:
                 self._proposals.settle(draft, stimulus)
             case inputs.InvariantBroken(invariant, detail):
                 self._last_good_parameters = {}
-                draft.record(EventKind.INVARIANT_BREACHED, invariant=invariant, detail=detail)
+                draft.record(ev.InvariantBreached, invariant=invariant, detail=detail)
                 self._trials.roll_back(draft, "an invariant was breached during the trial")
             case _:
                 _record_fact(draft, stimulus)
@@ -298,9 +299,9 @@ class Governor:
         state = self.state
         is_governing = state.phase is Phase.GOVERNING and state.pause is None
         if is_governing and state.repairs and state.under_repair():
-            draft.record(EventKind.REPAIRS_BEGAN)
+            draft.record(ev.RepairsBegan)
         elif state.is_repairing and (state.pause is not None or not state.under_repair()):
-            draft.record(EventKind.REPAIRS_ENDED)
+            draft.record(ev.RepairsEnded)
 
     def _govern_nodes(self, draft: Draft, assessed: inputs.NodesAssessed | inputs.Assessed) -> None:
         """Isolate and restore nodes: the urgent part of a tick, which needs no KPI."""
@@ -315,7 +316,7 @@ class Governor:
             # The ticks of a backlog are older than our latest actions, so they cannot show their effect.
             self._nodes.settle(draft, assessment)
         if self.state.phase is Phase.ISOLATING and not self.state.intents:
-            draft.record(EventKind.ACTIONS_SETTLED)
+            draft.record(ev.ActionsSettled)
         self._enter_safe_mode_if_suspect(draft, assessment)
         self._leave_safe_mode(draft)
         # A service without nodes in service needs its isolated ones, even if the evidence is in doubt or a run is about
@@ -361,16 +362,16 @@ class Governor:
         storm = self._nodes.storm if doubts.storm_confirmed else None
         doubted = doubts.sensors_confirmed and assessment.sensors_doubted
         if state.is_repairing and (storm or doubted):
-            draft.record(EventKind.REPAIRS_ENDED)
+            draft.record(ev.RepairsEnded)
         if state.phase is Phase.HEALING and (storm or doubted):
             self._trials.interrupt(draft, "the evidence is suspect")
         elif storm and self._isolates_in(self.state.phase):
             bad, assessed = storm
-            draft.record(EventKind.STORM_DETECTED, bad=bad, assessed=assessed, fraction=bad / assessed)
+            draft.record(ev.StormDetected, bad=bad, assessed=assessed, fraction=bad / assessed)
             doubts.restart_clear_time()
         elif doubted and self._isolates_in(self.state.phase):
             draft.record(
-                EventKind.SENSORS_DOUBTED,
+                ev.SensorsDoubted,
                 disagreement=float(assessment.disagreement),
                 ticks=self._settings.isolation.doubt_ticks,
             )
@@ -389,10 +390,10 @@ class Governor:
         in_safe_mode_s = draft.now_s - state.safe_mode_since_s
         retry_after_s = min(RETRY_MAX_S, RETRY_BASE_S * 2.0 ** min(10, state.phase_failures - 1))
         if may_clear and self._nodes.doubts.has_cleared:
-            draft.record(EventKind.SAFE_MODE_LEFT, reason=f"quiet for {policy.storm_cooldown_s:g} s")
+            draft.record(ev.SafeModeLeft, reason=f"quiet for {policy.storm_cooldown_s:g} s")
             self._nodes.restart()
         elif may_retry and in_safe_mode_s >= retry_after_s:
-            draft.record(EventKind.SAFE_MODE_LEFT, reason=f"{state.machine.came_from} is retried")
+            draft.record(ev.SafeModeLeft, reason=f"{state.machine.came_from} is retried")
             self._nodes.restart()
 
     def _follow_rollback(self, draft: Draft, assessed: inputs.Assessed) -> None:
@@ -404,7 +405,7 @@ class Governor:
         last_good = self._last_good_parameters
         is_restored = assessed.parameters is not None and assessed.parameters.only(last_good) == last_good
         if is_restored and self._settings.daemon and self.policy.safe_mode_auto_clear:
-            draft.record(EventKind.SAFE_MODE_LEFT, reason="the last good parameters are back")
+            draft.record(ev.SafeModeLeft, reason="the last good parameters are back")
             self._nodes.restart()
 
     def _isolates_in(self, phase: Phase) -> bool:
@@ -507,17 +508,17 @@ class Governor:
 
     def _end_window(self, draft: Draft) -> None:
         if self.state.is_repairing:
-            draft.record(EventKind.REPAIRS_ENDED)
+            draft.record(ev.RepairsEnded)
         if self.state.phase is Phase.HEALING:
             self._trials.interrupt(draft, "the governing window is over")
         elif self.state.phase is Phase.GOVERNING:
-            draft.record(EventKind.WINDOW_ENDED)
+            draft.record(ev.WindowEnded)
 
     def _resume_after_restart(self, draft: Draft, restarted: inputs.Restarted) -> None:
         """Resume after a restart or a lost plant: reset counters, read back actions, roll back an open trial."""
         self._capabilities = restarted.capabilities
         self._assessment = None
-        draft.record(EventKind.RESTARTED, epoch=restarted.epoch, **restarted.facts)
+        draft.record(ev.Restarted, epoch=restarted.epoch, **restarted.facts)
         self._reconcile(draft, restarted.received_s, restarted.cause)
 
     def _take_command(self, draft: Draft, commanded: inputs.Commanded) -> None:
@@ -530,7 +531,7 @@ class Governor:
 
     def _resume_after_reload(self, draft: Draft, reloaded: inputs.ConfigReloaded) -> None:
         """Resume with new settings, as after a restart, because `configure` has reset the counters."""
-        draft.record(EventKind.CONFIG_RELOADED, sha256=reloaded.sha256, changed=list(reloaded.changed), by=reloaded.by)
+        draft.record(ev.ConfigReloaded, sha256=reloaded.sha256, changed=list(reloaded.changed), by=reloaded.by)
         self._reconcile(draft, reloaded.received_s, RELOAD)
 
     def _reconcile(self, draft: Draft, received_s: float, cause: str) -> None:
@@ -562,16 +563,23 @@ def healed_system(policy: HealingPolicy, gravity_critical: float) -> HealedSyste
     return system.HealedSystem(policy)
 
 
+_PHASE_ENDS: Mapping[PhaseVerdict, type[ev.PhaseEnd]] = {
+    PhaseVerdict.PASSED: ev.PhasePassed,
+    PhaseVerdict.FAILED: ev.PhaseFailed,
+    PhaseVerdict.UNDECIDED: ev.PhaseUndecided,
+}
+
+
 def _record_phase(draft: Draft, ended: inputs.PhaseEnded) -> None:
     """Journal the end of a phase. PHASE_PASSED leads to the next phase, so a skipped or unchecked one gets it too."""
     result = ended.result
     checks = {check.name: check.ending for check in result.checks}
     if ended.goes_on_unchecked or result.verdict is PhaseVerdict.SKIPPED:
-        draft.record(EventKind.PHASE_PASSED, phase=result.phase, checks=checks, verdict=result.verdict.value)
+        draft.record(ev.PhasePassed, phase=result.phase, checks=checks, verdict=result.verdict.value)
     elif result.needs_operator:
-        draft.record(EventKind.PHASE_FAILED, phase=result.phase, checks=checks, needs_operator=True)
+        draft.record(ev.PhaseFailed, phase=result.phase, checks=checks, needs_operator=True)
     else:
-        draft.record(EventKind[f"PHASE_{result.verdict.name}"], phase=result.phase, checks=checks)
+        draft.record(_PHASE_ENDS[result.verdict], phase=result.phase, checks=checks)
 
 
 def _record_fact(draft: Draft, stimulus: inputs.Stimulus) -> None:
@@ -580,33 +588,35 @@ def _record_fact(draft: Draft, stimulus: inputs.Stimulus) -> None:
         case inputs.PhaseEnded():
             _record_phase(draft, stimulus)
         case inputs.ProbeIntended(probe, undo, node):
-            draft.record(EventKind.PROBE_INTENDED, probe=probe, undo=dict(undo), **known(node=node))
+            draft.record(ev.ProbeIntended, probe=probe, undo=dict(undo), node=node)
         case inputs.ProbeEnded(probe, figures):
-            draft.record(EventKind.PROBE_ENDED, probe=probe, result=dict(figures))
+            draft.record(ev.ProbeEnded, probe=probe, result=dict(figures))
         case inputs.ProposalWritten() as written:
+            previous: ev.KnownOrigin = {"from": written.previous}
             direction = None if written.parameters is None else written.direction
             draft.record(
-                EventKind.PROPOSAL_WRITTEN,
+                ev.ProposalWritten,
                 id=written.proposal,
                 sha256=written.sha256,
                 expires_s=written.expires_s,
                 parameters=written.parameters,
                 settings=written.settings,
-                **known(**{"from": written.previous, "direction": direction}),
+                **previous,
+                direction=direction,
             )
-        case inputs.LedgerReplaced():
-            draft.record(EventKind.LEDGER_REPLACED, **known(**asdict(stimulus)))
+        case inputs.LedgerReplaced(audited, height, nodes, before):
+            draft.record(ev.LedgerReplaced, audited_height=audited, height=height, nodes=nodes, nodes_before=before)
         case inputs.ProblemsChanged(events):
             for kind, data in events:
-                draft.record(kind, **data)
+                draft.add(Event(kind, draft.now_s, data))
         case inputs.RequestsRefused(counts):
-            draft.record(EventKind.REQUESTS_REFUSED, counts=dict(counts))
+            draft.record(ev.RequestsRefused, counts=dict(counts))
         case inputs.SnapshotDue():
-            draft.record(EventKind.SNAPSHOT, state=draft.state.as_plain(), version=STATE_VERSION)
+            draft.record(ev.Snapshot, state=draft.state.as_plain(), version=STATE_VERSION)
         case inputs.Ended(outcome):
             code = outcome.code
-            draft.record(EventKind.RUN_ENDED, exit_code=int(code), name=code.name, causes=list(outcome.causes))
+            draft.record(ev.RunEnded, exit_code=int(code), name=code.name, causes=list(outcome.causes))
         case inputs.Stopped(exit_code, reason):
-            draft.record(EventKind.STOPPED, exit_code=exit_code, reason=reason)
+            draft.record(ev.Stopped, exit_code=exit_code, reason=reason)
         case _:
             raise TypeError(f"expected a stimulus that the governor knows, got {stimulus!r}")

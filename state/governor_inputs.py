@@ -4,7 +4,7 @@ Stimuli are not stored; only the events that follow from them are journaled.
 """
 
 import math
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import asdict, dataclass, field, replace
 from typing import Any, NamedTuple
@@ -21,7 +21,6 @@ from metrics.parameters import Parameters
 from state.action import RESTART, Action, Command, Readiness, Refusal, Reply, RunProgram
 from state.exit_codes import Outcome, PhaseResult
 from state.journal.records import (
-    HEALING_GROUP,
     Actor,
     DurableState,
     IneffectiveIsolation,
@@ -30,8 +29,10 @@ from state.journal.records import (
     ServiceRecord,
     operator,
 )
-from state.journal.replay import apply
-from state.machine.event import Event, EventKind
+from state.journal.replay import apply, in_healing_group
+from state.machine import event_fields as ev
+from state.machine.event import Event, EventKind, Fields
+from state.machine.event_fields import new_event
 
 EVIDENCE_MAX_S = 10.0  # plant time by which evidence may lag behind the newest received
 
@@ -47,7 +48,7 @@ class Started(Stimulus):
 
     epoch: int
     capabilities: frozenset[Capability]
-    facts: Mapping[str, object]
+    facts: ev.Start
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,7 +62,7 @@ class Restarted(Stimulus):
     epoch: int
     capabilities: frozenset[Capability]
     received_s: float
-    facts: Mapping[str, object]
+    facts: ev.Start
     cause: str = RESTART
 
 
@@ -124,7 +125,7 @@ class ProblemEvent(NamedTuple):
     """A change of a problem, with its words."""
 
     kind: EventKind
-    data: Mapping[str, object]
+    data: ev.OfProblem
 
 
 @dataclass(frozen=True, slots=True)
@@ -615,11 +616,6 @@ class Decision:
     programs: tuple[RunProgram, ...] = ()
 
 
-def known(**values: object) -> dict[str, object]:
-    """The values that are not None: details that an event has only where they are known."""
-    return {name: value for name, value in values.items() if value is not None}
-
-
 @dataclass(slots=True)
 class Draft:
     """A decision in progress; every event changes the state as soon as it is recorded.
@@ -657,23 +653,25 @@ class Draft:
         finally:
             self.group = ""
 
-    def on_clock(self, **in_s: float) -> dict[str, float]:
-        """Convert seconds from now into Unix times: the key "until_clock_s" for `until`, and so on."""
-        clock_s = self.clock_s
-        return {} if clock_s is None else {f"{name}_clock_s": clock_s + away_s for name, away_s in in_s.items()}
+    def clock_in(self, seconds: float | None) -> float | None:
+        """Return the Unix time that is so many seconds from now; None in virtual time, and for None."""
+        return None if self.clock_s is None or seconds is None else self.clock_s + seconds
 
-    def record(self, kind: EventKind, /, **data: object) -> None:
+    def record[**P](self, fields: Callable[P, Fields], /, *values: P.args, **named: P.kwargs) -> None:
+        """Add an event of this moment; `fields` is the class of its kind in `event_fields.py`."""
+        self.add(new_event(self.now_s, fields, *values, **named))
+
+    def add(self, event: Event) -> None:
         """Record a fact: it changes the state immediately and is journaled before any action is carried out.
 
         Raises:
             InvariantBreachError: the fact is impossible in this state, so deciding on it was a bug.
         """
-        event = Event(kind, self.now_s, data)
         try:
             apply(self.state, event)
         except BadDataError as impossible:
             raise InvariantBreachError("facts_fit_the_state", str(impossible)) from impossible
-        self.events.append(Event(kind, self.now_s, data | {HEALING_GROUP: self.group}) if self.group else event)
+        self.events.append(in_healing_group(event, self.group))
 
     def act(self, action: Action) -> None:
         """Add an action, to be carried out once the events are durable."""

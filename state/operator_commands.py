@@ -24,14 +24,15 @@ from metrics.shell_text import iace_command
 from metrics.time_text import duration
 from state import action as cmd
 from state.action import Refusal
-from state.governor_inputs import Answer, Assessed, Commanded, Draft, SettingsBrought, known
+from state.governor_inputs import Answer, Assessed, Commanded, Draft, SettingsBrought
 from state.healing import Change, HealingPolicy, Trials
 from state.healing.declarations import Role
 from state.journal import records
 from state.journal.records import POLICY, DurableState, ProposalRecord, ProposalStatus
 from state.journal.repair_records import UNDER_WAY, RepairStage
 from state.journal.replay import SELF_ENDING
-from state.machine.event import EventKind, Phase
+from state.machine import event_fields as ev
+from state.machine.event import Phase
 from state.machine.return_causes import ReturnCause
 from state.machine.state_machine import PAUSABLE
 from state.nodes import slowness
@@ -82,14 +83,14 @@ class ProposalGovernance:
         origin = repr((sorted(values.items()), commanded.by, draft.now_s, list(draft.state.proposals)))
         name = f"p-{hashlib.sha256(origin.encode()).hexdigest()[:12]}"
         draft.record(
-            EventKind.PROPOSAL_WRITTEN,
+            ev.ProposalWritten,
             id=name,
             sha256="",
             expires_s=draft.now_s + SUBMISSION_LIFETIME_S,
             parameters=dict(values),
             settings=None,
             direction=records.SUBMITTED,
-            **{"from": present.as_dict()},
+            **ev.origin(present.as_dict()),
         )
         _decide(draft, draft.state.proposals[name], ProposalStatus.APPROVED, commanded.actor, commanded.reason)
         with draft.in_group(groups.pop()):
@@ -221,7 +222,7 @@ def _in_force(record: ProposalRecord) -> bool:
 
 
 def _decide(draft: Draft, record: ProposalRecord, status: ProposalStatus, actor: str, reason: str) -> None:
-    draft.record(EventKind.PROPOSAL_DECIDED, id=record.id, status=status.value, by=actor, reason=reason)
+    draft.record(ev.ProposalDecided, id=record.id, status=status.value, by=actor, reason=reason)
 
 
 def _useless(record: ProposalRecord, tick: Assessed) -> str | None:
@@ -322,8 +323,9 @@ class OperatorCommands:
             answer = self._handlers[type(commanded.command)](draft, commanded.command, commanded, allowed)
         except _RefusedError as refused:
             answer = refused.answer
+        fields: type[ev.Command] = ev.Commanded if answer.accepted else ev.CommandRefused
         draft.record(
-            EventKind.COMMANDED if answer.accepted else EventKind.COMMAND_REFUSED,
+            fields,
             asked=command,
             by=commanded.actor,
             reason=commanded.reason,
@@ -331,8 +333,9 @@ class OperatorCommands:
             accepted=answer.accepted,
             answer=answer.text,
             guard=answer.guard,
-            **known(refusal=answer.refusal_fields(), proposal=answer.proposal),
-            **({"overruled": list(answer.overruled)} if answer.overruled else {}),
+            refusal=answer.refusal_fields(),
+            proposal=answer.proposal,
+            overruled=list(answer.overruled) or None,
         )
         draft.answer = answer
 
@@ -341,12 +344,12 @@ class OperatorCommands:
         state = draft.state
         for node, exemption in sorted(state.exemptions.items()):
             if exemption.left_s(draft.now_s, draft.clock_s) <= 0:
-                draft.record(EventKind.EXEMPTION_ENDED, node=node, by=records.EXPIRY)
+                draft.record(ev.ExemptionEnded, node=node, by=records.EXPIRY)
         for service, record in sorted(state.services.items()):
             if _is_over(record.pause, draft):
-                draft.record(EventKind.SERVICE_RESUMED, service=service, by=records.EXPIRY)
+                draft.record(ev.ServiceResumed, service=service, by=records.EXPIRY)
             if _is_over(record.deployment, draft):
-                draft.record(EventKind.DEPLOYMENT_ENDED, service=service, by=records.EXPIRY)
+                draft.record(ev.DeploymentEnded, service=service, by=records.EXPIRY)
         for node, request in sorted(state.requests.items()):
             exempt = state.exemptions.get(node)
             reasons = (
@@ -360,7 +363,7 @@ class OperatorCommands:
             )
             reason = next((reason for is_over, reason in reasons if is_over), None)
             if reason is not None:
-                draft.record(EventKind.ISOLATION_REQUEST_ENDED, node=node, reason=reason)
+                draft.record(ev.IsolationRequestEnded, node=node, reason=reason)
         self._acknowledge_pause(draft)
         if state.phase is Phase.PAUSED and _is_over(state.pause, draft):
             self._resume_governing(draft, records.EXPIRY)
@@ -368,13 +371,13 @@ class OperatorCommands:
     def _acknowledge_pause(self, draft: Draft) -> None:
         state = draft.state
         if state.pause is not None and state.is_repairing:
-            draft.record(EventKind.REPAIRS_ENDED)
+            draft.record(ev.RepairsEnded)
         can_acknowledge = state.pause is not None and not state.pause.acknowledged and state.phase in PAUSABLE
         if can_acknowledge and not (state.open_trials or state.probes) and all(i.reply for i in state.intents.values()):
-            draft.record(EventKind.PAUSED)
+            draft.record(ev.Paused)
 
     def _resume_governing(self, draft: Draft, actor: records.Actor) -> None:
-        draft.record(EventKind.RESUMED, by=actor)
+        draft.record(ev.Resumed, by=actor)
         self._nodes.restart()
 
     def _pause(self, draft: Draft, command: cmd.Pause, commanded: Commanded, _allowed: AllowedActions) -> Answer:
@@ -386,7 +389,7 @@ class OperatorCommands:
             record = state.services.get(command.service)
             if record and (longer := _longer_pause(draft, record.pause, command, commanded)):
                 return longer
-            _record_limited(draft, EventKind.SERVICE_PAUSED, commanded, command.for_s, service=command.service)
+            draft.record(ev.ServicePaused, service=command.service, **_limited(draft, commanded, command.for_s))
             return _accepted(f"{_named(command.service)} is paused for {lasts}; other services are not affected")
         correcting = state.phase is Phase.HEALING and state.machine.came_from is Phase.PHASE_IV
         _check(
@@ -396,7 +399,7 @@ class OperatorCommands:
         _check_duration(command.for_s, PAUSE_MAX_S, "a pause")
         if longer := _longer_pause(draft, state.pause, command, commanded):
             return longer
-        _record_limited(draft, EventKind.PAUSE_REQUESTED, commanded, command.for_s)
+        draft.record(ev.PauseRequested, **_limited(draft, commanded, command.for_s))
         self._trials.interrupt(draft, f"paused by {commanded.by}")
         self._acknowledge_pause(draft)
         if state.phase is Phase.PAUSED:
@@ -410,7 +413,7 @@ class OperatorCommands:
         service = "" if command.service is None and not state.pause and "" in paused else command.service
         if service is not None:
             _check(service in paused, f"{_named(service)} is not paused")
-            draft.record(EventKind.SERVICE_RESUMED, service=service, by=commanded.actor)
+            draft.record(ev.ServiceResumed, service=service, by=commanded.actor)
             return _accepted(f"{_named(service)} is no longer paused")
         advice = f"; to resume a service: {iace_command('resume', paused[0])}" if paused else ""
         _check(state.pause, f"the controller is not paused{advice}")
@@ -426,7 +429,7 @@ class OperatorCommands:
     ) -> Answer:
         self._check_service(command.service)
         _check_duration(command.for_s, DEPLOYMENT_MAX_S, "a deployment")
-        _record_limited(draft, EventKind.DEPLOYMENT_STARTED, commanded, command.for_s, service=command.service)
+        draft.record(ev.DeploymentStarted, service=command.service, **_limited(draft, commanded, command.for_s))
         subject = f"servers of {_named(command.service)} that start within the next {duration(command.for_s)}"
         return _accepted(f"{subject} are not isolated meanwhile")
 
@@ -435,7 +438,7 @@ class OperatorCommands:
     ) -> Answer:
         record = draft.state.services.get(command.service)
         _check(record and record.deployment, f"no deployment of {_named(command.service)} has been announced")
-        draft.record(EventKind.DEPLOYMENT_ENDED, service=command.service, by=commanded.actor)
+        draft.record(ev.DeploymentEnded, service=command.service, by=commanded.actor)
         return _accepted(f"all servers of {_named(command.service)} may be isolated again")
 
     def _clear_safe_mode(
@@ -452,7 +455,7 @@ class OperatorCommands:
         )
         came_from = state.machine.came_from
         _check(came_from in PAUSABLE, f"SAFE_MODE cannot return to {came_from}")
-        draft.record(EventKind.SAFE_MODE_LEFT, reason=f"cleared by {commanded.by}: {commanded.reason}")
+        draft.record(ev.SafeModeLeft, reason=f"cleared by {commanded.by}: {commanded.reason}")
         self._nodes.restart()
         return _accepted("SAFE_MODE has ended")
 
@@ -573,7 +576,7 @@ class OperatorCommands:
         previous = draft.state.exemptions.get(node)
         if self._nodes.looks_bad(node) and record.by == POLICY and record.offences > 0:
             # The operator overrules the isolation, so it does not count as an offence.
-            draft.record(EventKind.OFFENCE_FORGIVEN, node=node, offences=record.offences - 1, by=commanded.actor)
+            draft.record(ev.OffenceForgiven, node=node, offences=record.offences - 1, by=commanded.actor)
         if previous is not None:
             subject = f"the {previous.kind} of {previous.owner}"
             if previous.begins_in_s(draft.now_s, draft.clock_s) > 0:
@@ -609,7 +612,7 @@ class OperatorCommands:
         self, draft: Draft, command: cmd.EndExemption, commanded: Commanded, _allowed: AllowedActions
     ) -> Answer:
         _check(command.node in draft.state.exemptions, f"{command.node} is not exempted")
-        draft.record(EventKind.EXEMPTION_ENDED, node=command.node, by=commanded.actor)
+        draft.record(ev.ExemptionEnded, node=command.node, by=commanded.actor)
         return _accepted(f"{command.node} may be isolated again")
 
     def _try_parameters(
@@ -685,23 +688,28 @@ def _longer_pause(
     return _accepted(f"{pause.by} has already paused it for another {duration(left_s)}, so nothing changes")
 
 
-def _record_limited(draft: Draft, kind: EventKind, commanded: Commanded, for_s: float, **service: ServiceId) -> None:
-    """Record what an operator has started for a limited time."""
-    limits = {"until_s": draft.now_s + for_s, **draft.on_clock(until=for_s)}
-    draft.record(kind, **service, by=commanded.actor, reason=commanded.reason, **limits)
+def _limited(draft: Draft, commanded: Commanded, for_s: float) -> ev.Limited:
+    """The fields of what an operator starts for a limited time."""
+    return {
+        "by": commanded.actor,
+        "reason": commanded.reason,
+        "until_s": draft.now_s + for_s,
+        "until_clock_s": draft.clock_in(for_s),
+    }
 
 
 def _record_exemption(draft: Draft, command: cmd.Exempt, commanded: Commanded) -> None:
     from_s = draft.now_s + command.in_s
     draft.record(
-        EventKind.NODE_EXEMPTED,
+        ev.NodeExempted,
         node=command.node,
         kind=command.kind,
         owner=commanded.actor,
         reason=commanded.reason,
         from_s=from_s,
         until_s=from_s + command.for_s,
-        **draft.on_clock(**{"from": command.in_s, "until": command.in_s + command.for_s}),
+        from_clock_s=draft.clock_in(command.in_s),
+        until_clock_s=draft.clock_in(command.in_s + command.for_s),
     )
 
 

@@ -23,9 +23,9 @@ from controller.views.answers.proposals import (
     ValueChangeFields,
 )
 from controller.views.answers.status import JournalTipFields
+from controller.views.history.blocked import Blocked
+from controller.views.history.trials import TrialSummary
 from controller.views.report import documents
-from controller.views.report.blocked import Blocked
-from controller.views.report.timeline import TrialSummary
 from metrics.kpi import Limit
 from state.exit_codes import CheckResult
 

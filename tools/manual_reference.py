@@ -30,6 +30,8 @@ from qecs.faults import RULES, FaultKind
 from qecs.scenario import load_scenario, shipped
 from state.exit_codes import PRECEDENCE, ExitCode
 from state.machine import server_machine
+from state.machine.event import EventKind
+from state.machine.event_fields import fields_of
 from state.machine.return_causes import ReturnCause
 
 TOOLS = Path(__file__).resolve().parent
@@ -203,6 +205,17 @@ def detection_limits() -> str:
     return "\n".join(["| source | limit |", "|---|---|", *(f"| {source} | {limit} |" for source, limit in rows)])
 
 
+def events() -> str:
+    """Each kind of event, with the fields that its class declares."""
+    rows = [("kind", "meaning", "fields")]
+    for kind in EventKind:
+        fields = fields_of(kind)
+        required = ", ".join(f"`{name}`" for name in sorted(fields.__required_keys__))
+        optional = ", ".join(f"`{name}`" for name in sorted(fields.__optional_keys__))
+        rows.append((f"`{kind}`", fields.__doc__, " ".join(filter(None, (required, optional and f"({optional})")))))
+    return markdown(rows)
+
+
 def stage_diagram() -> str:
     """The life cycle of a server, as a diagram."""
     return f"```mermaid\n{server_machine.mermaid()}```"
@@ -235,7 +248,7 @@ BLOCKS: Mapping[str, Callable[[], str]] = {
     block.__name__: block
     for block in (
         *(commands, exit_codes, scenarios, faults, log_formats, log_additions, detection_limits),
-        *(stage_diagram, stage_transitions, return_causes),
+        *(events, stage_diagram, stage_transitions, return_causes),
         *(daemon_routes, cluster_routes, agent_tools, *manual_limits.BLOCKS),
     )
 }

@@ -328,7 +328,7 @@ def _isolated(result: Outcome, recording: RecordingFields, as_time: FormatTime, 
             total = duration(result["out_s"][node])
             span = f"{how_often}{len(isolations)} times from {as_time(from_s)} on, out for {total} in all"
         ending = ", still bad at the end" if node in result["bad_at_end"] else ""
-        lowered = f", with a lower weight only: it {reduced(data['weight_share'])}" if data.get("weight_share") else ""
+        lowered = f", with a lower weight only: it {reduced(share)}" if (share := data.get("weight_share")) else ""
         lines.append(f"    {node} [{span}{ending}]{lowered}: {data['reason']}")
     yield from _some(lines)
 

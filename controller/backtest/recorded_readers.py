@@ -121,7 +121,9 @@ class SignalReaders:
             return None
         none = np.zeros(self._has_data.shape)
         counts = [counts_in(self._recording, group, like=columns.answers) if group else none for group in columns]
-        return np.asarray(np.minimum(np.fmax(counts, 0.0), np.fmax(counts[-1], 0.0)))
+        known = np.fmax(counts, 0.0)
+        limited: Floats = np.minimum(known, known[-1])
+        return limited
 
     def _reader(self, signal: RecordedSignal, statuses: Floats | None) -> _Reader:
         """What compares the servers by a signal."""

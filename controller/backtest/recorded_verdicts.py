@@ -58,7 +58,8 @@ class AnswerJudge(_RowJudge):
         sums = self._empty.sums.copy()
         sums[Sum.REQUESTS] = np.fmax(requests, 0.0)
         for symptom, counts in bad.items():
-            sums[symptom] = np.minimum(np.fmax(counts, 0.0), sums[Sum.REQUESTS])
+            known = np.fmax(counts, 0.0)
+            sums[symptom] = np.minimum(known, sums[Sum.REQUESTS])
         self._detector.add(self._empty._replace(sums=sums, blamable=sums))
 
     def has_fault(self) -> Bools:

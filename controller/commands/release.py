@@ -34,7 +34,9 @@ from metrics.time_text import date_time_and_age
 from state.exit_codes import ExitCode, code_of
 from state.journal.journal import Entry, resume
 from state.journal.records import POLICY, DurableState
+from state.machine import event_fields as ev
 from state.machine.event import EventKind
+from state.machine.event_fields import is_a
 from state.machine.state_machine import PhaseMachine
 
 LATEST_EVENTS = 200  # of a journal that has ended
@@ -307,7 +309,8 @@ def _last_known(entry: Entry, events: list[Entry]) -> str:
 
 def _to_do(entry: Entry, *, daemon: bool) -> list[str]:
     """What to do after an end with this exit code; nothing if it was requested."""
-    code = entry.event.data.get("exit_code")
+    event = entry.event
+    code = event.data.get("exit_code") if is_a(event, ev.Stopped) or is_a(event, ev.RunEnded) else None
     if not isinstance(code, int) or code >= ExitCode.INTERRUPTED:
         return []
     return [f"to do: {next_step(ExitCode(code), daemon=daemon)}"]

@@ -15,6 +15,7 @@ from rich.table import Table
 from rich.text import Text
 
 from controller.commands.status_names import PARTLY_OUT, SERVER_STATUSES
+from controller.views.history.problems import CRITICAL, problems_text
 from controller.views.report.event_text import (
     by_hand,
     lines as proposal_lines,
@@ -26,7 +27,6 @@ from controller.views.report.event_text import (
     vocabulary,
 )
 from controller.views.report.fitted_text import FittedTable, text_grid
-from controller.views.report.problem_history import CRITICAL, problems_text
 from controller.views.report.request_totals import spared_at_servers, totals_notes, totals_rows
 from metrics.number_text import counted, moment, percent, quantity
 from metrics.shell_text import iace_command

@@ -7,6 +7,8 @@ from controller.balancers.kind import BalancerKind
 from controller.loop.lifecycle.plant_identity import share_address
 from controller.sources.live_log.settings import NAME_PREFIX
 from state.journal.journal import Journal
+from state.machine import event_fields as ev
+from state.machine.event_fields import only
 
 BALANCER_NOTE = "balancer"  # "" for a fleet without one; missing for other systems, and in journals of earlier releases
 _FLEET = "fleet"
@@ -24,7 +26,8 @@ def is_same_fleet(journal: Journal, former: str, balancer: BalancerKind | None) 
         return balancer is None or share_address(former_balancer, [_name_of(balancer)])
     if former.startswith(NAME_PREFIX) or (balancer is not None and share_address(former, balancer.addresses())):
         return True
-    systems = (entry.event.data["system"] for entry in journal.entries() if "system" in entry.event.data)
+    starts = only((entry.event for entry in journal.entries()), ev.Beginning)
+    systems = (start.data["system"] for start in starts if "system" in start.data)
     return former.startswith(("http://", "https://")) and next(systems, _FLEET) == _FLEET
 
 

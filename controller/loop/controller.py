@@ -7,7 +7,7 @@ connection has a higher epoch than the previous one, and continues as after a cr
 
 import logging
 import math
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from itertools import pairwise
 
@@ -38,6 +38,7 @@ from state.governor_inputs import (
     Unmeasured,
 )
 from state.journal.records import DurableState
+from state.machine import event_fields as ev
 from state.machine.event import BEFORE_GOVERNING, Phase
 from state.nodes.evidence.workload import HISTORY_TICKS
 from state.nodes.isolation import Mode
@@ -59,7 +60,7 @@ class Connection:
     assessor: PlantAssessor  # without history
     name: str  # the prefix of the idempotency keys
     epoch: int = 1  # above `Controller.latest_epoch`
-    facts: Mapping[str, object] = field(default_factory=dict)  # are journaled with the start
+    facts: ev.Start = field(default_factory=ev.Start)  # are journaled with the start
     deadline_s: float = math.inf  # for an observation
     patience_s: float = math.inf  # without a tick, until the plant counts as lost
     history_ticks: int = 0  # of the plant's past, which initialise the assessor; with 0 no past is read

@@ -26,7 +26,9 @@ from state.governor_inputs import Assessed, Decision, NodesAssessed, ProgramEnde
 from state.healing import HealingPolicy
 from state.journal.journal import Entry
 from state.journal.records import DurableState, IntentKind
+from state.machine import event_fields as ev
 from state.machine.event import Event, EventKind, Phase
+from state.machine.event_fields import is_a
 from state.nodes.actions.bad_hosts import placement
 from state.nodes.isolation import IsolationPolicy
 from state.nodes.returns.probation import earned_shares, nodes_with_partial_load
@@ -350,7 +352,7 @@ def _mark_if_doubted(observation: Observation, governor: Governor) -> Observatio
 
 def _takes_node_out(event: Event) -> bool:
     """Whether the event starts an isolation. A node that is replaced first serves until its replacement does."""
-    return event.kind is EventKind.ISOLATION_INTENDED and not event.data.get("replaces_first")
+    return is_a(event, ev.IsolationIntended) and not event.data.get("replaces_first")
 
 
 def write_events(
@@ -379,7 +381,7 @@ def write_events(
     """
     # If the plant has lost nodes, isolations may exceed a budget without any new action.
     isolations = filter(_takes_node_out, events)
-    isolated = [str(event.data["node"]) for event in isolations]
+    isolated = [event.node for event in isolations]
     reports_breach = any(event.kind is EventKind.INVARIANT_BREACHED for event in events)
     if not reports_breach:
         has_step = any(event.kind in (EventKind.TRIAL_STARTED, EventKind.TRIAL_STEERED) for event in events)

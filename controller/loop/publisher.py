@@ -15,7 +15,9 @@ from metrics.assessment import Assessment
 from metrics.observation import NodeId, Observation
 from state.action import Refusal
 from state.healing import TRIAL_APPROVAL
-from state.machine.event import EventKind, Phase
+from state.machine import event_fields as ev
+from state.machine.event import Phase
+from state.machine.event_fields import is_a
 
 DISSONANCE = "dissonance"  # the probe of Phase III
 
@@ -59,7 +61,7 @@ class Publisher:
 
     def event(self, recorded: Recorded) -> None:
         """Publish an event that has just been journaled."""
-        if recorded.event.kind is EventKind.PROBE_INTENDED:
+        if is_a(recorded.event, ev.ProbeIntended):
             self._is_probing = self._is_probing or recorded.event.data["probe"] == DISSONANCE
         if self.sinks is not None:
             self.sinks.event(recorded)
@@ -71,7 +73,7 @@ class Publisher:
     def _proposes_nothing(self, recorded: Recorded) -> bool:
         """Whether the event records the proposal to change nothing, which the console leaves out."""
         event = recorded.event
-        if event.kind is not EventKind.PROPOSAL_WRITTEN:
+        if not is_a(event, ev.ProposalWritten):
             return False
         proposals = self.record.proposals
         return any(proposal["id"] == event.data["id"] and proposal["kind"] == "none" for proposal in proposals)

@@ -46,6 +46,7 @@ from metrics.store.sqlite import BYTES_A_MIB, SqliteStore
 from state.exit_codes import CheckResult, CheckStatus, ExitCode, Facts, Outcome, PhaseResult, PhaseVerdict, decide
 from state.governor_inputs import Ended, PhaseEnded, WindowClosing, WindowEnded
 from state.journal.journal import Journal
+from state.machine import event_fields as ev
 from state.machine.event import Phase
 
 WINDOWS_MAX = 2.0  # deadline of a run on a slow plant, as a multiple of the governing window
@@ -270,7 +271,7 @@ class _Run:
         recovering = connection.clear_up(self._leftovers, epoch, record.run_id)
         clock = SteadyClock().now_s if info.real_time else None  # so that equal virtual runs have equal journals
         connection.controller.time = PlantTime(live=info.real_time, clock=clock)
-        facts = {"seed": record.seed, "scenario": record.scenario, "ticks": record.ticks}
+        facts: ev.Start = {"seed": record.seed, "scenario": record.scenario, "ticks": record.ticks}
         session = connection.start(self._config, info, epoch, facts, recovering=recovering)
         self._loop = session.loop
         self._session = session

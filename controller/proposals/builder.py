@@ -35,15 +35,16 @@ from controller.runtime.documents import check_json, read_file
 from controller.runtime.files import jsonable, write_atomically
 from controller.runtime.format_version import check_version
 from controller.runtime.strict_json import parse_object
+from controller.views.history.history import History
 from controller.views.report.plant_calendar import PlantCalendar
 from controller.views.report.report_files import writing
 from controller.views.report.run_record import RunRecord
 from controller.views.report.run_summary import grouped, would_isolate
-from controller.views.report.timeline import Timeline
 from metrics.errors import BadDataError
 from state.governor_inputs import ProposalWritten
 from state.journal.journal import Journal
-from state.machine.event import EventKind
+from state.machine import event_fields as ev
+from state.machine.event_fields import is_a
 
 SCHEMA_VERSION = 2
 LISTED_MAX = 20  # of the nodes that a summary names
@@ -65,20 +66,20 @@ def propose(
         is_wanted: whether a finding deserves a proposal.
     """
     kpi_trends = findings.trends(record)
-    events = record.timeline()
-    all_findings = list(_findings(record, events, situation)) or [
+    history = record.past()
+    all_findings = list(_findings(record, history, situation)) or [
         _nothing_to_change(record, findings.margins(kpi_trends))
     ]
     observations: ObservedFields = {
         "kpis": {name: trend for name, trend in kpi_trends.items() if trend["healthy"] is not None},
         "anomalies": grouped(record.anomalies)[:SEEN_MAX],
-        "isolations": [event.as_dict() for event in events.isolations[-SEEN_MAX:]],
-        "blocked": [isolation.as_dict() for isolation in events.blocked[-SEEN_MAX:]],
+        "isolations": [event.as_dict() for event in history.isolations.steps[-SEEN_MAX:]],
+        "blocked": [isolation.as_dict() for isolation in history.blocked[-SEEN_MAX:]],
         "refusals": [
             refusal.as_dict()
             for refusal in sorted(record.refusals.values(), key=lambda refusal: -refusal.count)[:SEEN_MAX]
         ],
-        "trials": [asdict(event) for event in events.trials[-SEEN_MAX:]],
+        "trials": [asdict(event) for event in history.trials.all[-SEEN_MAX:]],
     }
     new_findings = (
         finding
@@ -151,19 +152,19 @@ def _canonical(document: Mapping[str, object]) -> bytes:
     return json.dumps(document, sort_keys=True, separators=(",", ":"), ensure_ascii=False, allow_nan=False).encode()
 
 
-def _findings(record: RunRecord, events: Timeline, situation: Situation) -> Iterator[Finding]:
+def _findings(record: RunRecord, history: History, situation: Situation) -> Iterator[Finding]:
     yield from ledger_findings(record)
     yield from findings.sensor_findings(record)
     yield from findings.bad_sensor_findings(situation)
     yield from recurring_findings(record, situation.repairs, situation.now_s)
     # A node that a repair has cured each time needs no longer back-off.
     cured = {node for node, repair in situation.repairs.items() if repair.cures_s and not repair.failed_steps}
-    isolations = [isolation for isolation in events.isolations if isolation.node not in cured]
+    isolations = [isolation for isolation in history.isolations.steps if isolation.node not in cured]
     yield from repairs.node_findings(record, isolations, situation)
-    budgets = list(repairs.budget_findings(record, events.blocked, situation))
+    budgets = list(repairs.budget_findings(record, history.blocked, situation))
     yield from budgets
-    yield from repairs.step_finding(record, events.trials, situation)
-    yield from forecast_findings(record, events.trials, situation)
+    yield from repairs.step_finding(record, history.trials.all, situation)
+    yield from forecast_findings(record, history.trials.all, situation)
     # Bad sensors, and wells that a guard keeps in service, break every limit, which is no evidence about the limits.
     if not (budgets or situation.bad_sensors):
         yield from findings.threshold_findings(record, situation)
@@ -350,16 +351,17 @@ def prove(document: Mapping[str, Any], journal: Journal) -> Proven:
         count += 1
         calendar.add(entry.event, entry.wall_time)
         anchored = anchored or (entry.seq == anchor.get("seq") and entry.hash == anchor.get("hash"))
-        if entry.event.kind is EventKind.PROPOSAL_WRITTEN and entry.event.data["id"] == name:
+        if is_a(entry.event, ev.ProposalWritten) and entry.event.data["id"] == name:
             record = entry
+            journaled_sha256 = entry.event.data["sha256"]
     if id_of(document) != name:
         raise NotProvenError(f"proposal {name} was changed: its content has the id {id_of(document)}")
     if record is None:
         raise NotProvenError(f"{journal.path} contains no proposal {name}: it belongs to another run or controller")
-    if record.event.data["sha256"] != sha256:
+    if journaled_sha256 != sha256:
         raise NotProvenError(
             f"proposal {name} was changed: it has SHA-256 {sha256}, event {record.seq} of the journal says "
-            f"{record.event.data['sha256']}"
+            f"{journaled_sha256}"
         )
     if not anchored or record.seq <= int(anchor["seq"]):
         raise NotProvenError(

@@ -132,7 +132,7 @@ def sensor_findings(record: RunRecord) -> Iterator[Finding]:
             subjects=("sensors",),
             evidence={
                 "moments": [
-                    {"seq": recorded.seq, "at_s": recorded.event.at_s, **recorded.event.data} for recorded in moments
+                    {"seq": recorded.seq, "at_s": recorded.event.at_s, **recorded.event.stored} for recorded in moments
                 ]
             },
         )

@@ -3,8 +3,8 @@
 from collections.abc import Iterator, Sequence
 
 from controller.proposals.findings import GOVERN, Finding, Situation
+from controller.views.history.trials import TrialSummary
 from controller.views.report.run_record import RunRecord
-from controller.views.report.timeline import TrialSummary
 from state.qecs.declarations import SUPPLY_KPI, TUNABLE_KPIS
 
 _PREVENTABLE_KPIS = (*TUNABLE_KPIS, SUPPLY_KPI)  # the emission follows coherence, so ΔH may show its drift first

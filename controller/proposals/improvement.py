@@ -33,7 +33,9 @@ from state.governor import Governor
 from state.governor_inputs import CorrectionsClosed, CorrectionsOpened, SettingsBrought, view_nodes
 from state.journal.records import OPEN, DurableState, GroupState, ProposalStatus
 from state.journal.replay import DOUBTS
+from state.machine import event_fields as ev
 from state.machine.event import BEFORE_GOVERNING, EventKind, Phase
+from state.machine.event_fields import is_a
 from state.nodes.guards.guards import Guard
 
 if TYPE_CHECKING:
@@ -79,7 +81,7 @@ def _corrections(session: Session, unhealthy: tuple[str, ...]) -> Ticking[CheckR
         yield
     new = session.record.events[first_event:]
     trials_kept = sum(recorded.event.kind is EventKind.TRIAL_KEPT for recorded in new)
-    refused = [str(e.event.data.get("reason")) for e in new if e.event.kind is EventKind.ACTION_REFUSED]
+    refused = [str(e.event.reason) for e in new if e.event.kind is EventKind.ACTION_REFUSED]
     tried = state.trials - trials_before
     if refused:
         text = f"the plant refused a correction: {refused[0]}"
@@ -334,7 +336,7 @@ def new_proposals(
     applied_s = {
         recorded.event.data["id"]: recorded.event.at_s
         for recorded in record.events
-        if recorded.event.kind is EventKind.PROPOSAL_DECIDED and recorded.event.data["status"] == ProposalStatus.APPLIED
+        if is_a(recorded.event, ev.ProposalDecided) and recorded.event.data["status"] == ProposalStatus.APPLIED
     }
     already_proposed = set[tuple[str, str]]()
     since_s = dict[tuple[str, str], float]()

@@ -31,5 +31,5 @@ def ledger_findings(record: RunRecord) -> Iterator[Finding]:
             summary=f"At {record.calendar.text(recorded.event.at_s)} {sentence(recorded.event)}. "
             "Unless that was intended, stop all writers, and restore the ledger from a copy.",
             subjects=(f"ledger replaced at event {recorded.seq}",),
-            evidence={"moments": [{"seq": recorded.seq, "at_s": recorded.event.at_s, **recorded.event.data}]},
+            evidence={"moments": [{"seq": recorded.seq, "at_s": recorded.event.at_s, **recorded.event.stored}]},
         )

@@ -8,9 +8,9 @@ from typing import Any
 from controller.config.policies import healing_policy
 from controller.proposals.expected_effects import Confidence, Estimate, not_estimated
 from controller.proposals.findings import Finding, Situation, changed_values
+from controller.views.history.trials import TrialSummary
 from controller.views.report.event_text import changes
 from controller.views.report.run_record import RunRecord
-from controller.views.report.timeline import TrialSummary
 from metrics.haru.plant_model import Environment
 from metrics.parameters import Parameters
 from state.governor import healed_system

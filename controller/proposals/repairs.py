@@ -7,23 +7,24 @@ share a finding: thirty nodes of a failed rack are one repair.
 import math
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
-from typing import Any
 
 from controller.config.policies import healing_policy
 from controller.config.settings import Config
 from controller.proposals.expected_effects import Confidence
 from controller.proposals.findings import Finding, Situation, span
 from controller.runtime.doctor_findings import listed
-from controller.views.report.blocked import Blocked
+from controller.views.history.blocked import Blocked
+from controller.views.history.isolations import Step
+from controller.views.history.trials import TrialSummary
 from controller.views.report.event_text import Vocabulary, vocabulary
-from controller.views.report.isolation_history import Step
 from controller.views.report.plant_calendar import PlantCalendar
 from controller.views.report.run_record import Refused, RunRecord
-from controller.views.report.timeline import TrialSummary
 from controller.views.telemetry.counters import heaviest
 from metrics.number_text import quantity
 from state.journal.records import POLICY
+from state.machine import event_fields as ev
 from state.machine.event import EventKind
+from state.machine.event_fields import is_a
 from state.nodes.guards.guards import Guard
 
 SHARE_MAX = 0.5  # with half of the nodes isolated, the others no longer outvote them
@@ -343,11 +344,13 @@ def _exhausted(record: RunRecord, situation: Situation) -> Iterator[Finding]:
     for recorded in record.events:
         if recorded.event.kind is EventKind.HEALING_EXHAUSTED:
             last = recorded
-        elif recorded.event.kind is EventKind.LIMITS_RECOVERED or recorded.event.data.get("healed"):
+        elif recorded.event.kind is EventKind.LIMITS_RECOVERED or (
+            is_a(recorded.event, ev.TrialKept) and recorded.event.data.get("healed")
+        ):
             last = None
-    if last is None:
+    if last is None or not is_a(last.event, ev.HealingExhausted):
         return
-    data: Mapping[str, Any] = last.event.data
+    data = last.event.data
     until_s = float(data["until_s"])
     is_over = situation.now_s >= until_s
     if not situation.unhealthy and is_over:

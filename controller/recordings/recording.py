@@ -125,7 +125,8 @@ def recording_of(intake: Intake, source: str, hints: Hints, *, last_s: float | N
     used = len(intake.samples)
     names, samples = named(intake, hints)
     if last_s is not None and len(samples):
-        samples = samples[samples["at_s"] > samples["at_s"][-1] - last_s]
+        times_s: Floats = samples["at_s"]
+        samples = samples[times_s > times_s[-1] - last_s]
     nodes = sorted({series.node for series in names} - {""})
     metrics, plant = (
         sorted({series.metric for series in names if bool(series.node) is has_node}) for has_node in (True, False)

@@ -273,7 +273,9 @@ class _Candidate:
         group = topology.cluster_of.astype(np.intp)
         limits = np.full(len(group), self._bad_g / SHOWN_CRITICAL)
         readmitted = [topology.index[node] for node in self._past.readmitted_s if node in topology.index]
-        limits[readmitted] = np.minimum(limits[readmitted], self._clean_g / SHOWN_CRITICAL)
+        present_limits = limits[readmitted]
+        clean_limit = self._clean_g / SHOWN_CRITICAL
+        limits[readmitted] = present_limits.clip(max=clean_limit)
         over = list(_over_limits(fleet, limits))
         evidence_masks = [np.isfinite(gauge.value) for gauge in fleet.counts.gauges]
         evidence_masks += [

@@ -4,9 +4,9 @@ import math
 import statistics
 from array import array
 from collections import Counter, deque
-from collections.abc import Callable, Iterator, Mapping, Sequence, Set as AbstractSet
+from collections.abc import Callable, Iterator, Sequence, Set as AbstractSet
 from dataclasses import replace
-from typing import Any, NamedTuple
+from typing import NamedTuple, cast
 
 import numpy as np
 
@@ -26,8 +26,8 @@ from controller.replay.outcome import (
 from controller.replay.past import OF_NODES, PastClock, PastPlant
 from controller.replay.settings import ReplaySettings
 from controller.runtime.plant import Plant
+from controller.views.history.history import History
 from controller.views.report.event_text import texts
-from controller.views.report.isolation_history import IsolationHistory
 from metrics.assessment import Anomaly, Assessment, PlantAssessor
 from metrics.excuses import EXCUSED, Excuse
 from metrics.findings import SHOWN_CRITICAL, Findings
@@ -36,9 +36,10 @@ from metrics.number_text import UNIX_FROM_S
 from metrics.observation import NO_SERVERS, Capability, NodeId
 from metrics.parameters import Parameters
 from state.action import Refusal
-from state.journal.incidents import IncidentHistory, ServerFault
+from state.journal.incidents import ServerFault
 from state.journal.records import DurableState
-from state.machine.event import Event, EventKind
+from state.machine import event_fields as ev
+from state.machine.event import Event, EventKind, Fields
 from state.nodes.evidence.workload import HISTORY_TICKS
 from state.nodes.isolation import ROUNDING, Mode
 
@@ -52,7 +53,7 @@ class OutPeriod(NamedTuple):
 
     from_s: float
     until_s: float
-    intent: Mapping[str, Any]  # the data of its ISOLATION_INTENDED
+    intent: ev.IsolationIntended
 
 
 def recorded_unix_time_s(at_s: float) -> float | None:
@@ -110,7 +111,7 @@ class ShadowGovernor:
         self._last_bad: set[NodeId] = set()  # at their latest evidence, which may be long ago
         self._gone_bad: set[NodeId] = set()  # those of them that are no nodes any more
         self._incidents = Incidents(settings.gravity_critical, new_suspects)
-        self._server_incidents = IncidentHistory()
+        self._history = History(keeps_past=False)
         self._bad_until_s: dict[tuple[NodeId, float], float] = {}  # by the server and the start of each fault
         self._services: dict[NodeId, str] = {}  # of the servers of a fleet that were bad
         self._is_fleet = False
@@ -189,7 +190,7 @@ class ShadowGovernor:
         self._is_fleet = assessment.servers is not NO_SERVERS
         isolated = self._governor.state.nodes if self._is_fleet else ()
         self._note_faults(moment)
-        continuing = {node for node in isolated if self._server_incidents.would_continue(node, moment.at_s)}
+        continuing = {node for node in isolated if self._history.incidents.would_continue(node, moment.at_s)}
         self._incidents.learn(moment, continuing | self._reported)
         self._last_evidence.learn(moment)
         self._anomalies.extend(assessment.anomalies)
@@ -201,7 +202,7 @@ class ShadowGovernor:
         topology = moment.topology
         for node in self._bad & topology.index.keys():
             self._services[node] = topology.short_name(topology.service_of[topology.index[node]])
-            if (fault := self._server_incidents.open_fault(node)) is not None:
+            if (fault := self._history.incidents.open_fault(node)) is not None:
                 self._bad_until_s[node, fault.since_s] = moment.at_s
 
     def _note_last_bad(self, assessment: Assessment, moment: Moment) -> None:
@@ -261,7 +262,7 @@ class ShadowGovernor:
 
     def _incident_fields(self, gone: AbstractSet[NodeId]) -> Iterator[ServerIncidentFields]:
         """The incidents of servers; those that are `gone` were bad when their data ended."""
-        incidents = [incident for incident in self._server_incidents.incidents if incident.faults]
+        incidents = [incident for incident in self._history.incidents.all if incident.faults]
         latest = {incident.server: incident.faults[-1] for incident in incidents}
 
         def fields(node: NodeId, fault: ServerFault) -> FaultFields:
@@ -308,11 +309,10 @@ class ShadowGovernor:
 
     def _note_events(self, events: Sequence[Event]) -> None:
         for event in events:
-            self._server_incidents.apply(event)
+            self._history.apply(event)
             if event.kind.value in texts()["decisions"]:
-                subject = str(event.data.get("node") or event.data.get("subject") or "")
                 self._decisions.append(
-                    {"at_s": event.at_s, "kind": event.kind.value, "subject": subject, "data": dict(event.data)}
+                    {"at_s": event.at_s, "kind": event.kind.value, "subject": event.subject, "data": dict(event.data)}
                 )
 
     def _note_refusals(self, refusals: Sequence[Refusal]) -> None:
@@ -346,7 +346,7 @@ def periods_out(
 ) -> dict[NodeId, list[OutPeriod]]:
     """When each node would have been out: until its return is decided, or with `end` NODE_READMITTED, its probation."""
     periods: dict[NodeId, list[OutPeriod]] = {}
-    for isolation in IsolationHistory.of(_with_verifications(decisions)).isolations:
+    for isolation in History.of(_with_verifications(decisions)).isolations.all:
         last = isolation.end
         if end is EventKind.NODE_READMITTED and isolation.return_decided_at_s is not None:
             last = isolation.probation_end
@@ -362,7 +362,7 @@ def periods_out(
 def _with_verifications(decisions: Sequence[DecisionFields]) -> Iterator[Event]:
     """The events of a backtest's decisions. Its actions succeed immediately, so it lists no verifications."""
     for decision in decisions:
-        event = Event(EventKind(decision["kind"]), decision["at_s"], decision["data"])
+        event = Event(EventKind(decision["kind"]), decision["at_s"], cast("Fields", decision["data"]))
         yield event
         if event.kind is EventKind.ISOLATION_INTENDED:
             yield Event(EventKind.ISOLATION_VERIFIED, event.at_s, event.data)

@@ -24,7 +24,9 @@ from state.governor import Governor
 from state.journal.journal import restored
 from state.journal.records import MODELLED, POLICY, RELAX, RETURN, SEARCH, UNDO, DurableState
 from state.journal.replay import apply
+from state.machine import event_fields as ev
 from state.machine.event import Event, EventKind, Phase
+from state.machine.event_fields import is_a, only
 from state.machine.state_machine import PhaseMachine
 from state.nodes.guards.guards import Guard
 from state.nodes.isolation import IsolationPolicy
@@ -67,7 +69,7 @@ class JournalChecks:
         self._isolated: dict[str, tuple[float, float]] = {}  # start and minimum duration of each isolation
         self._offences: dict[str, int] = {}
         self._isolating: dict[str, tuple[str, str]] = {}  # node and author of each pending isolation, by key
-        self._overruled: dict[str, list[str]] = {}  # guards that operators have just overruled, by node
+        self._overruled: dict[str, Sequence[str]] = {}  # guards that operators have just overruled, by node
 
     def synced(self, rows: Sequence[tuple[Any, ...]]) -> None:
         """Check rows that have become durable."""
@@ -80,11 +82,11 @@ class JournalChecks:
             self._facts.epoch = epoch
             self._time(event)
             self._check(event)
-            if event.kind is EventKind.ISOLATION_FAILED:
+            if is_a(event, ev.IsolationFailed):
                 self._failed(event)
             self._facts.note(event)
             self._on_event(event)
-            if event.kind is EventKind.SNAPSHOT:
+            if is_a(event, ev.Snapshot):
                 snapshot = restored(event.data["state"], daemon=True)
                 if snapshot.snapshot() != self.shadow.snapshot():
                     raise ViolatedError("replay_gives_the_state", "a snapshot is not what its events give")
@@ -105,27 +107,26 @@ class JournalChecks:
         self._lost_s = max(self._lost_s, lost_s)
 
     def _check(self, event: Event) -> None:
-        data: Any = event.data
         if event.kind in ACTIONS:
             self._may_act(event)
-        match event.kind:
-            case EventKind.ISOLATION_INTENDED:
-                self._isolation(event)
-            case EventKind.RESTORATION_INTENDED if data["by"] == POLICY and self._facts.evidence.any_node_serves:
+        if is_a(event, ev.IsolationIntended):
+            self._isolation(event)
+        elif event.kind is EventKind.RESTORATION_INTENDED:
+            if event.by == POLICY and self._facts.evidence.any_node_serves:
                 self._backoff(event)
                 self._pace()
-            case EventKind.OFFENCE_FORGIVEN:
-                self._offences[data["node"]] -= 1
-            case EventKind.NODE_FORGOTTEN:
-                del self._offences[data["node"]]
-            case EventKind.ISOLATION_VERIFIED:
-                self._isolating.pop(data["key"], None)
-            case EventKind.PAUSE_REQUESTED:
-                self._pause_until_s = data["until_clock_s"]
-            case EventKind.RESUMED:
-                self._resumed()
-        if event.kind in UNDONE and data["key"] in self._isolating:
-            node, actor = self._isolating.pop(data["key"])
+        elif event.kind is EventKind.OFFENCE_FORGIVEN:
+            self._offences[event.node] -= 1
+        elif event.kind is EventKind.NODE_FORGOTTEN:
+            del self._offences[event.node]
+        elif event.kind is EventKind.ISOLATION_VERIFIED:
+            self._isolating.pop(event.key, None)
+        elif is_a(event, ev.PauseRequested):
+            self._pause_until_s = event.data["until_clock_s"] or 0.0
+        elif event.kind is EventKind.RESUMED:
+            self._resumed()
+        if event.kind in UNDONE and event.key in self._isolating:
+            node, actor = self._isolating.pop(event.key)
             self._offences[node] -= actor == POLICY
 
     def _resumed(self) -> None:
@@ -139,8 +140,9 @@ class JournalChecks:
         facts = self._facts
         if facts.paused:
             raise ViolatedError("pause_is_kept", f"{event.kind} in an acknowledged pause")
-        policy, by_hand = facts.policy, self._overruled.get(str(event.data.get("node")), ())
-        node: Any = event.data.get("node")
+        policy = facts.policy
+        by_hand = self._overruled.get(event.node, ())
+        node = event.node or None
         if self._facts.evidence.storm(policy, facts.now_s, node) and Guard.STORM not in by_hand:
             raise ViolatedError("storms_are_no_evidence", f"{event.kind} while the field is suspect")
         if self._facts.evidence.lag_s > LAG_MAX_S:
@@ -148,8 +150,8 @@ class JournalChecks:
                 "evidence_is_fresh", f"{event.kind} on a tick that lags by {self._facts.evidence.lag_s:g} s"
             )
 
-    def _isolation(self, event: Event) -> None:
-        data: Any = event.data
+    def _isolation(self, event: Event[ev.IsolationIntended]) -> None:
+        data = event.data
         policy, node, actor = self._facts.policy, str(data["node"]), str(data["by"])
         if actor == POLICY:
             bad = self._facts.evidence.bad_ticks(node, policy.gravity_critical)
@@ -166,7 +168,7 @@ class JournalChecks:
         self._isolating[str(data["key"])] = (node, actor)
         self._spend_token(event)
 
-    def _failed(self, event: Event) -> None:
+    def _failed(self, event: Event[ev.IsolationFailed]) -> None:
         """With operators at work, only an action that the plant refused or did not answer counts as a failure."""
         data, view = event.data, self._facts.evidence.latest
         if view is not None and view.held is not None and data["key"] not in self._facts.failed:
@@ -189,7 +191,7 @@ class JournalChecks:
             raise ViolatedError("unavailable_nodes_count", f"{node}: {total} nodes out, {isolated_here} of {size} here")
 
     def _backoff(self, event: Event) -> None:
-        node = str(event.data["node"])
+        node = event.node
         since_s, backoff_s = self._isolated[node]
         if event.at_s - since_s < backoff_s - SLACK_S:
             raise ViolatedError("backoff_is_kept", f"{node} returned after {event.at_s - since_s} s of {backoff_s} s")
@@ -213,7 +215,7 @@ class JournalChecks:
         tokens, at_s = self._tokens or (burst, event.at_s)
         tokens = min(burst, tokens + per_minute / 60.0 * (event.at_s - at_s)) - 1.0
         if tokens < -SLACK_S:
-            raise ViolatedError("rate_is_kept", f"{event.data['node']}: {tokens:.3f} tokens left")
+            raise ViolatedError("rate_is_kept", f"{event.node}: {tokens:.3f} tokens left")
         self._tokens = (tokens, event.at_s)
 
 
@@ -222,10 +224,10 @@ def _event(body: str) -> Event:
     return Event(EventKind(fields["kind"]), fields["at_s"], fields["data"])
 
 
-def _overruled(events: Sequence[Event]) -> dict[str, list[str]]:
+def _overruled(events: Sequence[Event]) -> dict[str, Sequence[str]]:
     """The guards that accepted commands have overruled, as recorded in these commands, by node."""
-    commands: list[Any] = [event.data for event in events if event.kind is EventKind.COMMANDED]
-    return {data["asked"]["node"]: data["overruled"] for data in commands if "overruled" in data}
+    commands = (event.data for event in only(events, ev.Commanded))
+    return {data["asked"]["node"]: guards for data in commands if (guards := data.get("overruled"))}
 
 
 STEPS_MAX = 10  # changes of the parameters in one trial
@@ -262,26 +264,20 @@ class ParameterChecks:
 
     def durable(self, event: Event) -> None:
         """Check an event that has become durable."""
-        data: Any = event.data
-        match event.kind:
-            case EventKind.TRIAL_STARTED:
-                self._start(event)
-            case EventKind.TRIAL_STEERED:
-                self._step(data, by_model=not self._is_search)
-            case EventKind.ROLLBACK_INTENDED | EventKind.ROLLBACK_REPEATED:
-                self._notice_restart()
-                # A restarted plant has values that the controller cannot tell from a person's, so it keeps them.
-                if data.get("restores_others") and self._good is None:
-                    self._from = data["to"]
-                if data["to"] != self._from:
-                    raise ViolatedError("last_good_is_restored", f"{data['key']}: {data['to']}, good is {self._from}")
-                self._intended[str(data["key"])] = data["to"]
-            case EventKind.TRIAL_KEPT:
-                self._end(self._to)
-            case EventKind.TRIAL_ROLLED_BACK:
-                self._end(self._from)
-            case EventKind.ROLLBACK_FAILED:
-                self._good = None
+        if is_a(event, ev.TrialStarted):
+            self._start(event)
+        elif is_a(event, ev.TrialSteered):
+            self._step(event.data, by_model=not self._is_search)
+        elif is_a(event, ev.RollbackIntended):
+            self._roll_back(event.key, event.data["to"], restores_others=event.data.get("restores_others", False))
+        elif is_a(event, ev.RollbackRepeated):
+            self._roll_back(event.key, event.data["to"], restores_others=False)
+        elif event.kind is EventKind.TRIAL_KEPT:
+            self._end(self._to)
+        elif event.kind is EventKind.TRIAL_ROLLED_BACK:
+            self._end(self._from)
+        elif event.kind is EventKind.ROLLBACK_FAILED:
+            self._good = None
 
     def sent(self, key: str, parameters: Parameters | None) -> None:
         """Parameters, if any, are sent only as intended under this key; values from a plant's restart may stay."""
@@ -300,8 +296,17 @@ class ParameterChecks:
         if self._good is not None and self._core.parameters.as_dict() != self._good:
             raise ViolatedError("last_good_is_restored", f"{self._core.parameters} at rest, good is {self._good}")
 
-    def _start(self, event: Event) -> None:
-        data: Any = event.data
+    def _roll_back(self, key: str, values: Values, *, restores_others: bool) -> None:
+        self._notice_restart()
+        # A restarted plant has values that the controller cannot tell from a person's, so it keeps them.
+        if restores_others and self._good is None:
+            self._from = values
+        if values != self._from:
+            raise ViolatedError("last_good_is_restored", f"{key}: {values}, good is {self._from}")
+        self._intended[key] = values
+
+    def _start(self, event: Event[ev.TrialStarted]) -> None:
+        data = event.data
         self._notice_restart()
         self._from = self._to = data["from"]
         self._known.append(self._from)
@@ -320,7 +325,7 @@ class ParameterChecks:
             raise ViolatedError("rate_is_kept", f"{data['key']}: {tokens:.3f} trials left")
         self._tokens = (tokens, event.at_s)
 
-    def _step(self, data: Mapping[str, Any], *, by_model: bool) -> None:
+    def _step(self, data: ev.TrialStep, *, by_model: bool) -> None:
         """Only a model may move a coupling far from all earlier values, and α never moves by more than its step."""
         earlier = self._to
         self._to = self._intended[str(data["key"])] = data["to"]
@@ -480,12 +485,11 @@ class ModelChecks:
 
     def durable(self, event: Event) -> None:
         """Check an event that has become durable."""
-        data: Any = event.data
         if event.kind is EventKind.TRIAL_APPLIED:
             self._recent.clear()
-        if event.kind is not EventKind.TRIAL_STARTED or data["direction"] not in MODELLED:
+        if not is_a(event, ev.TrialStarted) or event.data["direction"] not in MODELLED:
             return
-        parameters = Parameters.of(data["from"])
+        parameters = Parameters.of(event.data["from"])
         errors = [
             coherence - float(predict(replace(environment, bias=Bias()), parameters).coherence)
             for coherence, environment in self._recent

@@ -8,7 +8,6 @@ import math
 from collections import deque
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
-from typing import Any
 
 import numpy as np
 from numpy.typing import NDArray
@@ -16,7 +15,9 @@ from numpy.typing import NDArray
 from controller.simulation.faults import SimClock
 from metrics.findings import Findings
 from metrics.observation import Topology
+from state.machine import event_fields as ev
 from state.machine.event import Event, EventKind
+from state.machine.event_fields import is_a
 from state.nodes.isolation import IsolationPolicy
 
 KEPT_TICKS = 64
@@ -234,21 +235,15 @@ class ObservedFacts:
 
     def note(self, event: Event) -> None:
         """Record a durable event."""
-        data: Any = event.data
-        match event.kind:
-            case EventKind.PAUSED:
-                self.paused = True
-            case EventKind.RESUMED:
-                self.paused = False
-            case EventKind.NODE_EXEMPTED:
-                self.spared.pop(data["node"], None)
-                if data["kind"] == "maintenance":
-                    self.spared[data["node"]] = (data["from_clock_s"], data["until_clock_s"])
-            case EventKind.EXEMPTION_ENDED:
-                self.spared.pop(data["node"], None)
+        if event.kind in (EventKind.PAUSED, EventKind.RESUMED):
+            self.paused = event.kind is EventKind.PAUSED
+        elif event.kind in (EventKind.NODE_EXEMPTED, EventKind.EXEMPTION_ENDED):
+            self.spared.pop(event.node, None)
+        if is_a(event, ev.NodeExempted) and event.data["kind"] == "maintenance":
+            self.spared[event.node] = (event.data["from_clock_s"] or 0.0, event.data["until_clock_s"] or 0.0)
         action = INTENTS.get(event.kind)
         if action is not None:
-            key = str(data["key"])
+            key = event.key
             if key in self.intents:
                 raise ViolatedError("one_intent_per_key", f"{key} is intended twice")
-            self.intents[key] = Intended(action, self.nodes, self.members(str(data.get("node", ""))), self.policy)
+            self.intents[key] = Intended(action, self.nodes, self.members(event.node), self.policy)

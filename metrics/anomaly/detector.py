@@ -35,6 +35,8 @@ from typing import Any, Protocol
 import numpy as np
 from numpy.typing import ArrayLike, NDArray
 
+from metrics.small_arrays import clipped
+
 type Arrays = dict[str, NDArray[Any]]
 
 STATE_VERSION = 1  # of the arrays that `Persistent.state` returns, for all classes; 0 is a state without a number
@@ -444,7 +446,7 @@ class StreamingDetector(Persistent):
         location, usual, change = self.location[0], self.spread[1], x - last
         reach = _STEADY_CLIP * self.spread[0]
         step = -self.lately
-        step[0] += np.minimum(np.maximum(x - location, -reach), reach)
+        step[0] += clipped(x - location, -reach, reach)
         step[1] += np.minimum(np.abs(change), CLIP * usual)
         step *= rates
         self.lately += step
@@ -484,7 +486,7 @@ class StreamingDetector(Persistent):
         reach = CLIP * self.spread + 1e-12
         if some_young:
             reach[:, young] = np.inf
-        error = np.minimum(np.maximum(error, -reach), reach)
+        error = clipped(error, -reach, reach)
         self.location += rates[_LOCATIONS] * error
         self.spread += rates[_LOCATIONS] * (np.abs(error) - self.spread)
         if some_young:

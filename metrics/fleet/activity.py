@@ -330,7 +330,8 @@ class ActivityEvidence:
         rows = (Count.SERVICE_REQUESTS, Count.SERVICE_FAILED, Count.STARTED, Count.ENDED, Count.ERRORS, Count.GIVEN_UP)
         by_row = windows.swapaxes(0, 1).take((*rows, _TOO_LATE), axis=0)
         requests, failed, started, ended, errors, given_up, late = self._by_service(by_row, services)
-        given_up = np.minimum(given_up, np.maximum(started - ended, 0.0))  # the others were closed after their answer
+        unanswered = np.maximum(started - ended, 0.0)
+        given_up = np.minimum(given_up, unanswered)  # the others were closed after their answer
         has_totals = requests[-1] > 0.0  # the balancer counts for the service as a whole
         requests = np.where(has_totals, requests, ended + given_up)
         failed = np.minimum(np.where(has_totals, failed, errors + given_up), requests)
@@ -380,7 +381,9 @@ class ActivityEvidence:
         queued = counts[Count.SERVICE_QUEUED]
         by_length = np.maximum(queued - ANSWER_S * service_rate, 0.0)
         earlier = self._long_queued
-        self._long_queued = np.maximum(by_length, np.minimum(earlier - counts[Count.SERVICE_REQUESTS], queued))
+        not_served = earlier - counts[Count.SERVICE_REQUESTS]
+        still_queued = np.minimum(not_served, queued)
+        self._long_queued = np.maximum(by_length, still_queued)
         return np.asarray(np.maximum(by_length, earlier))
 
     def _is_still_partly_slow(self) -> Bools:
@@ -615,7 +618,8 @@ class ActivityEvidence:
         answered, took_ms = (np.array([row, sum_of_others(row * is_peer, self._judge.group)]) for row in totals)
         is_known = (answered >= REQUESTS_MIN) & (took_ms > 0.0)
         is_known &= (took_ms >= ROUNDINGS_MIN * error_ms) | (error_ms <= ROUNDING_MAX_MS * answered)
-        return np.asarray(np.where(is_known, took_ms / np.maximum(answered, 1.0), np.nan))
+        means_ms = took_ms / np.maximum(answered, 1.0)
+        return np.asarray(np.where(is_known, means_ms, np.nan))
 
     def _with_descriptions(self, counts: RequestCounts) -> RequestCounts:
         """Add a description of each slow server to the signal "slow". Other signals are returned unchanged."""

@@ -117,7 +117,8 @@ def starved(fleet: Fleet) -> Bools:
     most = np.zeros(len(fleet.servers.serving))
     for counts in fleet.counts.requests:
         for window_s, total in zip(counts.windows_s, counts.of, strict=True):
-            most = np.fmax(most, np.where(fleet.counts.evidence_s >= window_s, total, 0.0))
+            in_full_window = np.where(fleet.counts.evidence_s >= window_s, total, 0.0)
+            most = np.fmax(most, in_full_window)
     return np.asarray(fleet.servers.partly & (most <= fleet.counts.bad_min))
 
 

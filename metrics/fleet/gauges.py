@@ -31,7 +31,10 @@ def compare_gauge(gauge: GaugeValues, group: Indices, eligible: Bools, busy: Boo
     own_values = np.where(np.isnan(medians), np.nan, gauge.value)
     chance = GAUGE_DEVIATIONS * limit_nats(group_sizes(group)) / NATS_MIN
     by_chance = chance * _deviation(np.where(valid & busy, gauge.value, np.nan), group)
-    tolerated = np.maximum(np.maximum(gauge.worse_by, (gauge.times - 1.0) * medians), np.maximum(by_chance, TINY))
+    by_ratio = (gauge.times - 1.0) * medians
+    by_settings = np.maximum(gauge.worse_by, by_ratio)
+    by_noise = np.maximum(by_chance, TINY)
+    tolerated = np.maximum(by_settings, by_noise)
     with np.errstate(over="ignore"):
         excess = np.clip((own_values - medians) / tolerated, 0.0, EXCESS_MAX)
     is_lasting = np.zeros_like(eligible)

@@ -71,7 +71,8 @@ class _Baseline(NamedTuple):
         learned_s = np.where(has_data, np.maximum(self.learned_s, 0.0), self.learned_s) + passed_s * is_learning
         share = self.share
         if sample.has_bad or has_any(share):
-            memory_s = np.maximum(np.minimum(learned_s, BASELINE_S), max(passed_s, 1e-9))
+            memory_s = np.minimum(learned_s, BASELINE_S)
+            memory_s = np.maximum(memory_s, max(passed_s, 1e-9))
             share = share + passed_s / memory_s * is_learning * (sample.share - share)
         return _Baseline(share, learned_s, failing_s)
 

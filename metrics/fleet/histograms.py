@@ -50,7 +50,8 @@ class Histograms(NamedTuple):
             missing = np.nan_to_num(took - (self.requests * durations).sum(axis=1))[:, None]
             room = np.where(missing > 0.0, self.high - durations, durations - least) ** 2
             shift = missing * room / ((self.requests * room).sum(axis=1, keepdims=True) + 1e-18)
-            durations = np.maximum(np.minimum(durations + shift, self.high), least)
+            durations = np.minimum(durations + shift, self.high)
+            durations = np.maximum(durations, least)
         return np.asarray(durations)
 
     def longer_than(self, duration: Floats) -> Floats:

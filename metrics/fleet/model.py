@@ -11,6 +11,7 @@ from numpy.typing import ArrayLike
 
 from metrics.fleet.statistics import TINY
 from metrics.observation import Floats, PerNode
+from metrics.small_arrays import clipped
 
 NATS_MIN = 10.0  # one of 22,000 windows
 PROBATION_NATS = 7.0  # one of 1,100 probations
@@ -30,16 +31,18 @@ def nats_against(bad: PerNode, total: PerNode, usual: PerNode) -> Floats:
 
 def nats_between(bad: PerNode, total: PerNode, peers_bad: PerNode, peers_total: PerNode) -> Floats:
     """The evidence for two different shares of bad requests, against a common one."""
-    common = np.minimum((bad + peers_bad) / (total + peers_total), 1.0)
+    pooled_share = (bad + peers_bad) / (total + peers_total)
+    common = np.minimum(pooled_share, 1.0)
     return np.asarray(nats_against(bad, total, common) + nats_against(peers_bad, peers_total, common))
 
 
 def accumulated(scores: Floats, nats: Floats, most: float) -> Floats:
     """A step of Page's test (CUSUM). A score begins again at 0, and stops at `most` to fall soon after its fault."""
-    return np.minimum(np.maximum(scores + nats, 0.0), most)
+    return clipped(scores + nats, 0.0, most)
 
 
 def limit_nats(attempts: ArrayLike, nats: ArrayLike = NATS_MIN) -> Floats:
     """The evidence that any of so many attempts needs, where a single one needs `nats` (Bonferroni's bound)."""
     attempts_nats = np.log(np.asarray(attempts))
-    return np.asarray(np.add(nats, attempts_nats))
+    limit = np.add(nats, attempts_nats)
+    return np.asarray(limit)

@@ -53,7 +53,9 @@ def without_lone_servers(group: Indices, wider_group: NDArray[np.integer]) -> In
     """intp[N], the group of each server. One that is alone in its own joins the largest group of the wider one."""
     sizes = group_sizes(group)
     order = np.lexsort((-sizes, wider_group))
-    return np.where(sizes == 1, group[order][wider_group[order].searchsorted(wider_group)], group)
+    first_members = wider_group[order].searchsorted(wider_group)
+    first_groups = group[order][first_members]
+    return np.where(sizes == 1, first_groups, group)
 
 
 def group_limits(limit: PerNode, group_of: NDArray[np.int32]) -> Floats:
@@ -65,7 +67,9 @@ def group_limits(limit: PerNode, group_of: NDArray[np.int32]) -> Floats:
 
 def sum_of_others(values: Floats, group: NDArray[np.integer]) -> Floats:
     """The sum of the values of the other nodes in each one's group; both arrays and the result have the same shape."""
-    return np.asarray(np.maximum(np.bincount(group.ravel(), values.ravel())[group] - values, 0.0))
+    sums = np.bincount(group.ravel(), values.ravel())
+    of_others = sums[group] - values
+    return np.asarray(np.maximum(of_others, 0.0))
 
 
 def group_sizes(group: NDArray[np.integer]) -> Indices:

@@ -33,13 +33,14 @@ from typing import ClassVar, NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
-from metrics.averages import NORMAL_MAD, clipped, gap_weight, median
+from metrics.averages import NORMAL_MAD, gap_weight, median
 from metrics.figures import SERVICE_COMPONENT, SYMPTOMS
 from metrics.findings import SILENT_TICKS, Check, Finding, Findings, Verdict
 from metrics.gravity.defaults import EVIDENCE_TICKS, GRAVITY_CRITICAL, GRAVITY_UNIT
 from metrics.number_text import percent
 from metrics.observation import Bools, Floats, Indices, NodeSignals, Observation, ReportedGravity, Topology, in_both
 from metrics.sensor_limits import COUNT_MAX
+from metrics.small_arrays import clipped
 
 Vectors = NDArray[np.complex128]
 
@@ -264,7 +265,8 @@ class GravityField:
             components[:, is_better] /= np.maximum(_lengths(components[:, is_better]) / BETTER_GRAVITY_MAX, 1.0)
         gravity = _apply_shortfall(rows, components, unit, may_be_drifting=spread > SETTLED_SPREAD_MAX)
 
-        cluster_components = np.array([np.maximum(self._clusters[0], 0.0), self._clusters[1], cluster_deficit])
+        lost_coherence = np.maximum(self._clusters[0], 0.0)
+        cluster_components = np.array([lost_coherence, self._clusters[1], cluster_deficit])
         mean_field = complex(all_re, all_im) / all_count if all_count and has_phases else complex(math.nan, math.nan)
         return FieldReading(
             tick=tick,

@@ -25,11 +25,11 @@ import numpy as np
 from numpy.typing import ArrayLike, NDArray
 
 from metrics.anomaly.detector import Persistent, StateMismatchError, state_version
-from metrics.averages import clipped
 from metrics.haru.environment import BACK_TICKS, SETTLED_TICKS
 from metrics.kpi import Kpi, KpiStatus, Limit
 from metrics.observation import Floats, Observation
 from metrics.parameters import PARAMETER_BOUNDS
+from metrics.small_arrays import clipped
 from metrics.spectrum import strongest_periods
 
 WINDOW_TICKS = 600
@@ -279,7 +279,9 @@ class HarmonicAutoregression(Persistent):
         share = SHARES[np.argmin(losses, axis=0)]
         errors = np.sort(np.where(comparable, np.abs(moves - share * earlier), math.inf), axis=0)
         number = np.count_nonzero(comparable, axis=0)
-        rank = np.minimum(np.ceil(self._coverage * (number + 1)), np.maximum(number, 1)).astype(np.intp) - 1
+        wanted_rank = np.ceil(self._coverage * (number + 1))
+        last_rank = np.maximum(number, 1)
+        rank = np.minimum(wanted_rank, last_rank).astype(np.intp) - 1
         half = np.where(number >= WARM_UP_TICKS, errors[rank, np.arange(len(rank))], 1.6 * math.sqrt(horizon))
         covered = np.count_nonzero(errors <= half, axis=0) / np.where(number > 0, number, math.nan)
         half *= math.sqrt(reach / horizon)
@@ -309,7 +311,9 @@ class HarmonicAutoregression(Persistent):
         theta: Floats = np.zeros((len(unit), features.shape[2], 1))
         for _ in range(2):
             weighted = (rows * weight[:, :, np.newaxis]).swapaxes(1, 2)
-            theta[:] = np.linalg.solve(weighted @ rows + ridge, weighted @ target[:, :, np.newaxis])
+            gram = weighted @ rows + ridge
+            moments = weighted @ target[:, :, np.newaxis]
+            theta[:] = np.linalg.solve(gram, moments)
             error = np.abs(target - (rows @ theta)[:, :, 0]) * has_change
             usual = 1.25 * error.sum(axis=1, keepdims=True) / number
             weight[:] = has_change / np.maximum(error / (HUBER * usual + 1e-12), 1.0)

@@ -23,10 +23,11 @@ from typing import NamedTuple
 
 import numpy as np
 
-from metrics.averages import clipped, gap_weight, mean, median
+from metrics.averages import gap_weight, mean, median
 from metrics.haru import plant_model
 from metrics.observation import Bools, Floats, NodeSignals, Observation, Topology, columns_of
 from metrics.parameters import Parameters
+from metrics.small_arrays import clipped
 
 WINDOW_TICKS = 60
 EVIDENCE_TICKS = 15  # pairs of ticks before the environment is reported

@@ -26,9 +26,9 @@ from typing import NamedTuple
 import numpy as np
 from numpy.typing import ArrayLike
 
-from metrics.averages import clipped
 from metrics.observation import Floats
 from metrics.parameters import Parameters
+from metrics.small_arrays import clipped
 
 GLOBAL_COUPLING = 0.6  # K2 = 0.6 s λ2
 EFFORT_LAMBDA1 = 0.20  # effort per unit of λ1 and λ2, transaction-equivalents per node and second
@@ -158,8 +158,8 @@ def predict(
         prediction = _predict_unbiased(environment, limited_gains(environment, parameters, lambda1, lambda2))
     bias = environment.bias
     return Prediction(
-        coherence=np.minimum(np.maximum(prediction.coherence + bias.coherence, 0.0), 1.0),
-        gas=np.minimum(np.maximum(prediction.gas + bias.gas, 0.0), 1.0),
+        coherence=clipped(prediction.coherence + bias.coherence, 0.0, 1.0),
+        gas=clipped(prediction.gas + bias.gas, 0.0, 1.0),
         action_cost=np.maximum(prediction.action_cost + bias.action_cost, 0.0),
         success=prediction.success,
     )
@@ -207,7 +207,7 @@ def _predict_unbiased(environment: Environment, gains: Gains) -> Prediction:
         sine = np.minimum(frequency / pull, _LOCK_MAX)
         cosine = np.sqrt(1.0 - sine * sine)
         cosine_of_lag = cosine[_SYSTEM]
-        k = np.minimum(np.maximum(pull * cosine, 1e-3), 1.9)
+        k = clipped(pull * cosine, 1e-3, 1.9)
         variance = noise / (2.0 * k - k * k)  # the stationary one of x ← (1 − k) x + noise
         variance[_CLUSTER] += cluster_spread / pull[_CLUSTER] ** 2
         variance = np.minimum(variance, _VARIANCE_MAX)

@@ -17,6 +17,7 @@ from state.action import Refusal
 from state.defaults import HealingDefaults
 from state.governor_inputs import Assessed, Draft, Replied, Unmeasured
 from state.healing.declarations import Group, Limits, Role, Tunable
+from state.machine import event_fields as ev
 from state.nodes.guards.guards import Guard
 from state.nodes.isolation import Mode
 
@@ -67,9 +68,10 @@ class HealingPolicy(HealingDefaults):
         """How the values of the parameters are written, unless that is as plain numbers."""
         return {parameter.name: parameter.notation for parameter in self.parameters if parameter.notation != PLAIN}
 
-    def notation_fields(self) -> dict[str, object]:
-        """The same for an event with values, so that the journal can be read without the configuration."""
-        return {"notations": as_json(self.notations)} if self.notations else {}
+    @property
+    def stored_notations(self) -> ev.Json | None:
+        """The notations for an event with values, so that the journal can be read without the configuration."""
+        return as_json(self.notations) if self.notations else None
 
     @property
     def known_names(self) -> set[str]:

@@ -22,7 +22,7 @@ from state.governor_inputs import Draft
 from state.healing import HealingPolicy
 from state.healing.delay import Delay, response_ticks_max
 from state.journal.records import DurableState, HealingRecord
-from state.machine.event import EventKind
+from state.machine import event_fields as ev
 
 HISTORY_TICKS = 600
 WORSE_FACTOR = 1.3  # a violation is clearly larger than another one by this factor,
@@ -148,7 +148,7 @@ class BeforeHealing:
         has_stayed_worse = min(worse_ticks, tuned_ticks) >= WORSE_SHARE * ticks
         if has_stayed_worse and min(latest[-STILL_WORSE_TICKS:]) > tolerated:
             values = self._tuning.present.as_dict()
-            draft.record(EventKind.HEALING_UNDONE, values=values, violation=fmean(latest), before=record.violation)
+            draft.record(ev.HealingUndone, values=values, violation=fmean(latest), before=record.violation)
 
     def review(self, draft: Draft) -> None:
         """Once the owner's values have had the time to act, record whether IACE's values were the cause."""
@@ -162,7 +162,7 @@ class BeforeHealing:
         was_cause = has_stayed_lower and record.suspected_violation > self._clearly_above(violation)
         self._is_problem_over &= not was_cause
         draft.record(
-            EventKind.HEALING_REVIEWED,
+            ev.HealingReviewed,
             was_cause=was_cause,
             reason=WAS_CAUSE if was_cause else WAS_NOT_CAUSE,
             violation=violation,

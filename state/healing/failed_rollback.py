@@ -4,7 +4,7 @@ from dataclasses import replace
 
 from metrics.parameters import Parameters
 from state.governor_inputs import Draft
-from state.machine.event import EventKind
+from state.machine import event_fields as ev
 
 FIRST_WAIT_S = 10.0  # it doubles with each attempt
 WAIT_MAX_S = 60.0
@@ -32,9 +32,9 @@ class RollbackRepeater:
         if self._due_s is None:
             self._due_s = received_s + self._wait_s
         if present is not None and rollback.applied_to(present) == present:
-            draft.record(EventKind.ROLLBACK_COMPLETED, trial=trial.number)
+            draft.record(ev.RollbackCompleted, trial=trial.number)
         elif received_s >= self._due_s and draft.state.pause is None and not (present is None and self._was_accepted):
             self._wait_s = min(2.0 * self._wait_s, WAIT_MAX_S)
             self._due_s = received_s + self._wait_s
-            draft.record(EventKind.ROLLBACK_REPEATED, trial=trial.number, key=key, to=dict(trial.previous))
+            draft.record(ev.RollbackRepeated, trial=trial.number, key=key, to=dict(trial.previous))
             draft.act(replace(rollback, is_forced=present is None))

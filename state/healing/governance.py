@@ -2,10 +2,11 @@
 
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager
+from typing import Unpack
 
 from metrics.parameters import Parameters
 from state.action import RESTART, Refusal, Reply
-from state.governor_inputs import Assessed, Draft, Replied, Unmeasured, known
+from state.governor_inputs import Assessed, Draft, Replied, Unmeasured
 from state.healing import Activity, Change, Trials, other_writers, silence
 from state.healing.failed_rollback import RollbackRepeater
 from state.healing.runner import STEP_KEY, TrialRunner
@@ -15,7 +16,7 @@ from state.healing.system import HealedSystem
 from state.healing.trial import IN_FORCE, UNDECIDED, OpenTrial
 from state.healing.writes import Moment
 from state.journal.records import SUBMITTED, RollbackFault, Trial
-from state.machine.event import EventKind
+from state.machine import event_fields as ev
 from state.nodes.actions.verification import REPLY_EVENTS
 from state.nodes.guards.guards import Guard
 
@@ -53,7 +54,7 @@ class TrialGovernance(Trials):
 
     def replied(self, draft: Draft, replied: Replied) -> None:
         """Handle the system's reply to a change of parameters."""
-        draft.record(REPLY_EVENTS[replied.reply], key=replied.key, **known(reason=replied.reason or None))
+        draft.record(REPLY_EVENTS[replied.reply], key=replied.key, reason=replied.reason or None)
         with self._open_trial(draft) as runner:
             if runner is not None:
                 runner.replied(draft, replied)
@@ -103,7 +104,7 @@ class TrialGovernance(Trials):
         if plan is None:
             self._idle_ticks = 0
             if draft.now_s < state.exhausted_until_s and self._has_recovered():
-                draft.record(EventKind.LIMITS_RECOVERED)
+                draft.record(ev.LimitsRecovered)
             return
         change, need = plan
         refusal = None
@@ -251,10 +252,10 @@ class TrialGovernance(Trials):
                 draft.refuse(Refusal("heal", "baseline", need.subject, measured_ticks, ticks, draft.now_s))
             return
         draft.record(
-            EventKind.TRIAL_STARTED,
+            ev.TrialStarted,
             trial=state.trials + 1,
             key=f"{STEP_KEY}{state.actions + 1}",
-            **{"from": tick.parameters.as_dict()},
+            **ev.origin(tick.parameters.as_dict()),
             to=change.parameters.as_dict(),
             direction=change.direction,
             reason=change.reason,
@@ -262,9 +263,9 @@ class TrialGovernance(Trials):
             baseline=baseline,
             tokens=policy.tokens(state.trial_tokens, draft.now_s - state.trial_tokens_at_s) - 1.0,
             healing=system.before.at_start(state, draft.now_s),
-            **known(proposal=need.proposal),
-            **draft.on_clock(sent=0),
-            **policy.notation_fields(),
+            proposal=need.proposal,
+            sent_clock_s=draft.clock_s,
+            notations=policy.stored_notations,
         )
         trial = OpenTrial(state.open_trial(), system.before.own_fall())
         system.delay.note_trial(baseline["violation"])
@@ -303,10 +304,16 @@ class TrialGovernance(Trials):
         else:
             self._pause(draft, reason=reason, **self._system.explanation(tick))
 
-    def _pause(self, draft: Draft, **facts: object) -> None:
+    def _pause(self, draft: Draft, reason: str, *, unseen: bool = False, **advice: Unpack[ev.Advice]) -> None:
         state = draft.state
         exhaustions = state.exhaustions + 1
         until_s = draft.now_s + self._policy.backoff_s(exhaustions)
         draft.record(
-            EventKind.HEALING_EXHAUSTED, failed=state.failed_trials, exhaustions=exhaustions, until_s=until_s, **facts
+            ev.HealingExhausted,
+            failed=state.failed_trials,
+            exhaustions=exhaustions,
+            until_s=until_s,
+            reason=reason,
+            unseen=unseen or None,
+            **advice,
         )

@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from state.governor_inputs import Draft
 from state.healing import HealingPolicy
 from state.journal.records import DurableState, Trial
-from state.machine.event import EventKind
+from state.machine import event_fields as ev
 
 OTHER_WRITER = "other_writer"  # the guard
 CLOSE_S = 120.0  # after a write of IACE, in which a reset may be the answer to it
@@ -31,7 +31,7 @@ def note_reset(
     if values and state.healing is not None:
         is_close = replaced is not None or draft.now_s - (state.healing.changed_s or 0.0) <= CLOSE_S
         resets = recent_resets(state, policy, draft.now_s) + 1 if is_close else 0
-        draft.record(EventKind.PARAMETERS_RESET, values=values, resets=resets, **policy.notation_fields())
+        draft.record(ev.ParametersReset, values=values, resets=resets, notations=policy.stored_notations)
 
 
 def recent_resets(state: DurableState, policy: HealingPolicy, now_s: float) -> int:

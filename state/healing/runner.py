@@ -17,7 +17,7 @@ from collections.abc import Mapping, Sequence
 
 from metrics.parameters import Parameters
 from state.action import RELOAD, RESTART, ApplyParameters, Reply
-from state.governor_inputs import EVIDENCE_MAX_S, Assessed, Draft, Replied, known
+from state.governor_inputs import EVIDENCE_MAX_S, Assessed, Draft, Replied
 from state.healing import other_writers, silence
 from state.healing.measurement import WINDOWS_MAX
 from state.healing.silence import Bounds
@@ -28,7 +28,7 @@ from state.healing.verdict import Claim, has_held, judge
 from state.healing.window import BLIND_FACTOR, Comparison, Effect, Figures
 from state.healing.writes import REPEATS_MAX, Moment, Writes
 from state.journal.records import HealingRecord, RollbackFault
-from state.machine.event import EventKind
+from state.machine import event_fields as ev
 
 ABORT_TICKS = 5  # in a row with a clearly higher violation, which end a trial early
 ABORT_RISE = 0.03  # rise of the violation that ends a trial early
@@ -204,13 +204,14 @@ class TrialRunner:
             return
         self.trial.record(
             draft,
-            EventKind.ROLLBACK_INTENDED,
+            ev.RollbackIntended,
+            trial=self.trial.number,
             key=f"rollback-{draft.state.actions + 1}",
             to=self.trial.previous.as_dict(),
             reason=reason,
             fault=fault.value,
             **self._judgement_fields(comparison),
-            **known(healing={**self.strategy.findings(self.trial), **self._late_effect(draft)} or None),
+            healing={**self.strategy.findings(self.trial), **self._late_effect(draft)} or None,
         )
         self.writes.send_rollback(draft)
 
@@ -260,12 +261,21 @@ class TrialRunner:
     def _take_step(self, draft: Draft, parameters: Parameters, reason: str) -> None:
         """Journal and apply further values."""
         trial = self.trial
-        values = {"from": trial.proposed.as_dict(), "to": parameters.as_dict(), **self._policy.notation_fields()}
-        learned = known(healing=self.strategy.findings(trial) or None)
+        origin = ev.origin(trial.proposed.as_dict())
+        learned = self.strategy.findings(trial) or None
         key = f"{STEP_KEY}{draft.state.actions + 1}"
         self._note_step(draft, trial.proposed, parameters)
         trial.record(
-            draft, EventKind.TRIAL_STEERED, key=key, reason=reason, **values, **learned, **draft.on_clock(sent=0)
+            draft,
+            ev.TrialSteered,
+            trial=trial.number,
+            key=key,
+            reason=reason,
+            **origin,
+            to=parameters.as_dict(),
+            notations=self._policy.stored_notations,
+            healing=learned,
+            sent_clock_s=draft.clock_s,
         )
         trial.steps += 1
         self.writes.send_step(draft)
@@ -287,8 +297,14 @@ class TrialRunner:
         trial, writes = self.trial, self.writes
         written = trial.proposed
         altered = {name: value for name, value in writes.shown.items() if value != written[name]}
-        shown = known(shown=dict(writes.shown) if altered else None, late=writes.pending.has_lagged or None)
-        trial.record(draft, EventKind.TRIAL_APPLIED, **shown, **(self._policy.notation_fields() if altered else {}))
+        trial.record(
+            draft,
+            ev.TrialApplied,
+            trial=trial.number,
+            shown=dict(writes.shown) if altered else None,
+            late=writes.pending.has_lagged or None,
+            notations=self._policy.stored_notations if altered else None,
+        )
         writes.note_read_back(is_altered=bool(altered))
         trial.readings += 1
         trial.ticks = 0
@@ -328,7 +344,8 @@ class TrialRunner:
         last_good = trial.proposed if self.strategy.is_final else trial.previous
         trial.record(
             draft,
-            EventKind.ROLLBACK_INTENDED,
+            ev.RollbackIntended,
+            trial=trial.number,
             key=f"rollback-{draft.state.actions + 1}",
             to={**last_good, **values},
             reason=OVERTAKEN,
@@ -349,14 +366,19 @@ class TrialRunner:
             draft.act(rollback)
         elif confirmed and not pending.may_land:
             unseen_for_s = pending.timeout_s if pending.has_given_up else None
-            self.trial.record(draft, EventKind.TRIAL_ROLLED_BACK, **known(unseen_for_s=unseen_for_s))
+            self.trial.record(draft, ev.TrialRolledBack, trial=self.trial.number, unseen_for_s=unseen_for_s)
             self._measurements.recent.clear()
             if self.trial.journaled.applied:
                 settle_ticks = max(FADING_FACTOR * self._policy.settle_ticks, self._system.delay.bound_ticks or 0)
                 self._measurements.fading_ticks = settle_ticks + self._policy.baseline_ticks
         elif confirmed is False:
             reason = f"the last good value was not seen within {pending.waited_s:g} s"
-            self.trial.record(draft, EventKind.ROLLBACK_FAILED, reason="; ".join(filter(None, (reason, self._refusal))))
+            self.trial.record(
+                draft,
+                ev.RollbackFailed,
+                trial=self.trial.number,
+                reason="; ".join(filter(None, (reason, self._refusal))),
+            )
 
     def _measure(self, draft: Draft, tick: Assessed) -> None:
         """Count a tick with the values of the latest step, and step on or judge the trial when that is due."""
@@ -521,17 +543,18 @@ class TrialRunner:
             reason = f"{effect or reason}, but nothing shows that {self._policy.limits.labels(unverified)} is healthy"
         self.trial.record(
             draft,
-            EventKind.TRIAL_KEPT,
+            ev.TrialKept,
+            trial=self.trial.number,
             reason=reason,
             healed=effect is Effect.HEALED,
             improved=effect is Effect.IMPROVED,
             well=not unverified and measured is not None and measured["violation"] <= self._policy.min_effect,
             interrupted=interrupted,
             replaced=replaced,
-            **known(unverified=list(unverified) or None),
-            **known(remaining=self.writes.remaining_values() if replaced else None),
+            unverified=list(unverified) or None,
+            remaining=self.writes.remaining_values() if replaced else None,
             **self._judgement_fields(comparison),
-            **known(healing=self.strategy.findings(self.trial) or None),
+            healing=self.strategy.findings(self.trial) or None,
         )
         if replaced:
             other_writers.note_reset(draft, self._policy, self.writes.shown, self.trial.journaled)
@@ -546,12 +569,12 @@ class TrialRunner:
         tick_s = (draft.now_s - self.trial.journaled.started_s) / max(self.trial.all_ticks, 1)
         return {"acts_until_s": draft.now_s + (ticks + self._policy.settle_ticks) * tick_s}
 
-    def _judgement_fields(self, comparison: Comparison | None) -> dict[str, object]:
+    def _judgement_fields(self, comparison: Comparison | None) -> ev.Judgement:
         """What was measured and what it was compared with, as far as that is known, for the journal."""
         if self.trial.stage not in IN_FORCE:
             return {}
-        return known(
+        return ev.Judgement(
             measured=self._measurements.settled_figures(),
             without=self._figures_without(),
-            comparison=comparison and comparison._asdict(),
+            comparison=None if comparison is None else comparison._asdict(),
         )

@@ -10,10 +10,10 @@ from statistics import median_high
 from typing import NamedTuple, Self
 
 from metrics.parameters import Parameters
-from state.governor_inputs import Assessed, Draft, known
+from state.governor_inputs import Assessed, Draft
 from state.healing import HealingPolicy
 from state.journal.records import HealingRecord, VanishedKpis
-from state.machine.event import EventKind
+from state.machine import event_fields as ev
 
 READINGS_MIN = 3  # without a KPI, before it counts as vanished
 SILENT_MIN_S = 8.0  # so that a quick restart is no loss
@@ -111,12 +111,12 @@ class Cadence:
 def note_vanished(draft: Draft, trial: int, kpis: Sequence[str], bounds: Bounds) -> None:
     """Record that KPIs have vanished, and the bounds that follow if they return after the step back."""
     draft.record(
-        EventKind.KPIS_VANISHED,
+        ev.KpisVanished,
         trial=trial,
         kpis=list(kpis),
         lowest=dict(bounds.lowest),
         highest=dict(bounds.highest),
-        **known(clock_s=draft.clock_s),
+        clock_s=draft.clock_s,
     )
 
 
@@ -132,7 +132,7 @@ def review(draft: Draft, tick: Assessed, known_kpis: Mapping[str, float], policy
         return
     bounds = Bounds(vanished.lowest, vanished.highest)
     if is_overdue or not any(bounds) or not bounds.allow(tick.parameters or {}):
-        draft.record(EventKind.SILENCE_REVIEWED, was_cause=False)
+        draft.record(ev.SilenceReviewed, was_cause=False)
         return
     earlier = Bounds.in_force(record, draft.now_s)
     is_repeated = not (
@@ -140,12 +140,12 @@ def review(draft: Draft, tick: Assessed, known_kpis: Mapping[str, float], policy
     )
     for_s = REPEATED_BOUND_S if is_repeated else FIRST_BOUND_S
     draft.record(
-        EventKind.SILENCE_REVIEWED,
+        ev.SilenceReviewed,
         was_cause=True,
         lowest={**earlier.lowest, **bounds.lowest},
         highest={**earlier.highest, **bounds.highest},
         for_s=for_s,
-        **policy.notation_fields(),
+        notations=policy.stored_notations,
     )
 
 

@@ -25,6 +25,7 @@ from state.healing.strategies.search.strategy import SearchStrategy
 from state.healing.strategies.submitted import Submitted
 from state.healing.strategy import Need, Outlook, Plan, Situation, Strategy
 from state.journal.records import RELAX, RETURN, SEARCH, UNDO, DurableState, Trial
+from state.machine import event_fields as ev
 from state.machine.event import Event
 from state.nodes.guards.guards import Guard
 from state.nodes.isolation import Mode
@@ -229,7 +230,7 @@ class HealedSystem:
             "evidence": {name: value for name, value in values.items() if math.isfinite(value)},
         }
 
-    def explanation(self, tick: Assessed) -> Mapping[str, str]:
+    def explanation(self, tick: Assessed) -> ev.Advice:
         """The likely `cause` of limits that healing cannot restore, and a `remedy`, as far as they are known."""
         del tick
         return {"remedy": "look for a cause outside these parameters, or declare further ones or wider ranges"}

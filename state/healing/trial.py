@@ -4,6 +4,7 @@ Most triggers are events of the journal, and `OpenTrial.record` writes one only 
 kept that the system has not shown, and nothing but its end follows a rollback.
 """
 
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from enum import StrEnum
 from functools import cache
@@ -15,6 +16,7 @@ from metrics.errors import InvariantBreachError
 from metrics.parameters import Parameters
 from state.governor_inputs import Draft
 from state.journal.records import Trial
+from state.machine import event_fields as ev
 from state.machine.event import EventKind
 
 SETTLED = "SETTLED"  # the latest step has had the time to act
@@ -98,10 +100,16 @@ class OpenTrial:
         """The values of the latest step."""
         return Parameters.of(self.journaled.proposed)
 
-    def record(self, draft: Draft, kind: EventKind, /, **data: object) -> None:
+    def record[**P](self, draft: Draft, fields: Callable[P, ev.OfTrial], /, *values: P.args, **named: P.kwargs) -> None:
         """Move to the next stage, and journal that; `InvariantBreachError` if the table has no such row."""
+        (kind,) = ev.kinds_of(fields)
         self._fire(kind)
-        draft.record(kind, trial=self.journaled.number, **data)
+        draft.record(fields, *values, **named)
+
+    @property
+    def number(self) -> int:
+        """Its number in the journal."""
+        return self.journaled.number
 
     def count_tick(self, settle_ticks: int) -> None:
         """Count a tick with the values of the latest step, which needs so long to act."""

@@ -1,10 +1,16 @@
-"""Supplies the stages and causes that earlier releases did not store, when their events and snapshots are read."""
+"""Supplies what earlier releases did not store, when their events and snapshots are read: stages, causes and refusals.
 
+The events themselves stay as they were written, since their hashes cover them.
+"""
+
+import re
 from collections.abc import Mapping
 from typing import Any
 
 from state.journal.records import EXPIRY, POLICY, IntentKind, NodeStatus
+from state.machine import event_fields as ev
 from state.machine.event import Event, EventKind
+from state.machine.event_fields import is_a
 from state.machine.return_causes import ReturnCause
 from state.machine.server_machine import Stage, Trigger, next_stage, trigger_of_step
 
@@ -40,16 +46,32 @@ _ORIGINS_BY_FIELD = {
     "is_next_step": "next_step",
     "to_backup": "backup",
 }
+# The answer to a refused command, which had its figures only in this sentence.
+_FORBIDDEN = re.compile(
+    r"guard (?P<guard>\w+) forbids it"
+    r"(: (?P<observed>[\d.e+-]+), limit (?P<limit>[\d.e+-]+)( of (?P<servers>\d+) nodes)?|: (?P<advice>.+))?"
+)
+
+
+def former_refusal(answer: str) -> dict[str, Any] | None:
+    """The refusal in an old answer: `guard`, and its figures or `advice` if it has them; None if no guard refused."""
+    match = _FORBIDDEN.match(answer)
+    if match is None:
+        return None
+    if match["limit"] is None:
+        return {"guard": match["guard"], "advice": match["advice"]}
+    figures = {"observed": float(match["observed"]), "limit": float(match["limit"])}
+    return {"guard": match["guard"], **figures, "servers": int(match["servers"] or 0)}
 
 
 def cause_of(event: Event) -> str | None:
     """The cause of a step, a return or the end of a probation that names none; None if the event does not show it."""
-    if event.kind is EventKind.ISOLATION_INTENDED:
+    if is_a(event, ev.IsolationIntended):
         return _cause_of_step(event.data)
     if event.kind is EventKind.NODE_READMITTED and "reason" not in event.data:
         return ReturnCause.PASSED.value
     if event.kind in (EventKind.RESTORATION_INTENDED, EventKind.NODE_READMITTED):
-        return _cause_of_return(event.data)
+        return _cause_of_return(event.stored)
     return None
 
 

@@ -4,15 +4,18 @@ Whatever IACE does in between belongs to it: precautions, lower weights, drains,
 proof is a passed probation, or the recovery of a server that has stayed in service. If the fault is back within
 `RELAPSE_S`, that proof was wrong, and the same incident goes on.
 
-Messages ask `is_open` about the present, and views of the past use `IncidentHistory`. Incidents are never stored.
+Messages ask `is_open` about the present, and views of the past use `ServerIncidents`. Incidents are never stored.
 """
 
-from collections.abc import Iterable
+from collections.abc import Mapping
 from dataclasses import dataclass, field
-from typing import Self
+from typing import Any
 
-from state.journal.moves import ServerStages
+from state.journal.moves import Move
+from state.journal.records import StageRecord
+from state.machine import event_fields as ev
 from state.machine.event import Event, EventKind as E
+from state.machine.event_fields import is_a
 from state.machine.server_machine import STEPS, Stage
 
 RELAPSE_S = 300.0
@@ -21,6 +24,11 @@ RELAPSE_S = 300.0
 def is_open(stage: Stage, *, is_bad: bool) -> bool:
     """Whether a server in this stage has an incident; `is_bad` if it is in service with a confirmed fault."""
     return is_bad or stage not in (Stage.SERVING, Stage.GONE)
+
+
+def is_about_group(confirmation: ev.GravityWellConfirmed) -> bool:
+    """Whether a group was found bad, and not a server."""
+    return "finding" not in confirmation and not confirmation.get("components")
 
 
 @dataclass(slots=True)
@@ -52,27 +60,28 @@ class ServerIncident:
         return server == self.server and self.start.at_s <= at_s and (self.end is None or at_s <= self.end.at_s)
 
 
-class IncidentHistory:
-    """The incidents in a journal, or in a part of one. An operator's isolation is an incident too."""
+class ServerIncidents:
+    """The incidents in a journal, or in a part of one. An operator's isolation is an incident too.
 
-    def __init__(self) -> None:
+    Args:
+        stages: those of the servers, which the caller updates before each event is applied.
+    """
+
+    def __init__(self, stages: Mapping[str, StageRecord]) -> None:
         self._incidents: list[ServerIncident] = []
         self._latest: dict[str, ServerIncident] = {}
-        self._servers = ServerStages({}, {})
+        self._stages = stages
         self._bad: set[str] = set()
 
-    @classmethod
-    def of(cls, events: Iterable[Event]) -> Self:
-        """The history after these events."""
-        history = cls()
-        for event in events:
-            history.apply(event)
-        return history
-
     @property
-    def incidents(self) -> list[ServerIncident]:
+    def all(self) -> list[ServerIncident]:
         """The incidents, oldest first, without first signs that have come to nothing."""
         return [incident for incident in self._incidents if incident.is_confirmed]
+
+    @property
+    def is_empty(self) -> bool:
+        """Whether it knows of no incident, and of no first sign."""
+        return not self._incidents
 
     def current(self, server: str) -> ServerIncident | None:
         """The incident of a server that has not ended; None without one."""
@@ -88,39 +97,40 @@ class IncidentHistory:
         """Whether a fault of this server at this plant time would belong to its latest incident."""
         return bool(self.current(server) or self._recently_ended(server, now_s))
 
-    def apply(self, event: Event) -> set[str]:
-        """Add the next event, and return the servers whose incidents it may have changed."""
-        move = self._servers.follow(event)
+    def adopt(self, state: Mapping[str, Any], snapshot: Event) -> set[str]:
+        """Begin an incident for each server that is bad or out in the `state` of a snapshot, and return these."""
+        self._bad.update(state.get("wells", ()))
+        servers = self._bad | self._stages.keys()
+        for server in sorted(servers):
+            self._update(server, snapshot)
+        return servers
+
+    def apply(self, event: Event, move: Move | None) -> set[str]:
+        """Add the next event with its move, and return the servers whose incidents it may have changed."""
         servers = set() if move is None else {move.server}
         if move is not None and move.trigger in STEPS:
             self._bad.discard(move.server)
         if move is not None and move.stage is Stage.PROBATION and (fault := self.open_fault(move.server)):
             fault.left_s = None
         match event.kind:
-            case E.REPAIR_STARTED | E.POD_RELEASED | E.POD_EVICTED if fault := self.open_fault(
-                event.data.get("node", "")
-            ):
+            case E.REPAIR_STARTED | E.POD_RELEASED | E.POD_EVICTED if fault := self.open_fault(event.node):
                 fault.is_repaired = True
-            case E.NODE_LEFT if (fault := self.open_fault(event.data["node"])) and fault.left_s is None:
+            case E.NODE_LEFT if (fault := self.open_fault(event.node)) and fault.left_s is None:
                 fault.left_s = event.at_s
-                return {event.data["node"]}
+                return {event.node}
             case E.GRAVITY_WELL_CONFIRMED:
-                servers = {event.data["subject"]}
+                servers = {event.subject}
                 self._bad |= servers
             case E.GRAVITY_WELL_GONE:
-                servers = {event.data["subject"]}
+                servers = {event.subject}
                 self._bad -= servers
             case E.ISOLATION_INTENDED:
-                servers = {event.data["node"]}
-            case E.SNAPSHOT if not self._incidents:  # the events before it may have been dropped
-                self._servers.load(event.data.get("state", {}))
-                self._bad.update(event.data.get("state", {}).get("wells", ()))
-                servers = self._bad | self._servers.stages.keys()
+                servers = {event.node}
             case E.RESTARTED:  # plant time may have stood still for days
                 self._latest = {server: latest for server, latest in self._latest.items() if latest.end is None}
         for server in sorted(servers):
             self._update(server, event)
-        if event.kind is E.GRAVITY_WELL_CONFIRMED:
+        if is_a(event, ev.GravityWellConfirmed):
             self._note_fault(event)
         return servers
 
@@ -137,10 +147,9 @@ class IncidentHistory:
         for incident in self._incidents:
             incident.faults = [fault for fault in incident.faults if fault.until_s is None or fault.until_s >= at_s]
 
-    def _note_fault(self, confirmation: Event) -> None:
+    def _note_fault(self, confirmation: Event[ev.GravityWellConfirmed]) -> None:
         incident = self._latest[confirmation.data["subject"]]
-        is_group = "finding" not in confirmation.data and not confirmation.data.get("components")
-        if is_group or self.open_fault(incident.server):
+        if is_about_group(confirmation.data) or self.open_fault(incident.server):
             return
         finding = confirmation.data.get("finding") or {}
         since_s = min(finding.get("since_s") or confirmation.at_s, confirmation.at_s)
@@ -151,7 +160,7 @@ class IncidentHistory:
         incident.faults.append(ServerFault(since_s, finding.get("signal") or ""))
 
     def _update(self, server: str, event: Event) -> None:
-        record = self._servers.stages.get(server)
+        record = self._stages.get(server)
         stage = Stage.SERVING if record is None else record.stage
         is_bad = server in self._bad or event.kind is E.ISOLATION_INTENDED
         incident = self.current(server)

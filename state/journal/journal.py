@@ -29,7 +29,9 @@ from state.journal.earlier_releases import with_stages
 from state.journal.records import STATE_VERSION, DurableState
 from state.journal.replay import apply
 from state.journal.typed_values import from_json, types_of
+from state.machine import event_fields as ev
 from state.machine.event import Event, EventKind, Phase
+from state.machine.event_fields import is_a
 from state.machine.state_machine import PhaseMachine
 
 REQUIRED = frozenset({"nodes", "intents", "wells", "trial", "safe_mode_cause", "pause", "exemptions"})
@@ -578,7 +580,7 @@ def _replayed(journal: Journal, entries: Iterable[Entry], *, daemon: bool) -> Re
     snapshots = []
     for entry in entries:
         event = entry.event
-        if event.kind is EventKind.SNAPSHOT:
+        if is_a(event, ev.Snapshot):
             snapshot = restored(event.data.get("state", {}), daemon=daemon)
             same_version = event.data.get("version") == STATE_VERSION
             if same_version and at_s is not None and snapshot.snapshot() != state.snapshot():

@@ -11,8 +11,9 @@ from metrics.errors import BadDataError
 from state.journal import earlier_releases
 from state.journal.records import OTHERS, POLICY, Actor, Intent, IntentKind, StageRecord
 from state.journal.typed_values import from_json
-from state.machine import server_machine
+from state.machine import event_fields as ev, server_machine
 from state.machine.event import Event, EventKind as E
+from state.machine.event_fields import is_a
 from state.machine.server_machine import Stage, Trigger
 
 GONE = "the node no longer exists"  # the journal stores this reason as a code, so it never changes
@@ -25,8 +26,6 @@ INTENTS = {
     E.RENEWAL_INTENDED: IntentKind.RENEW,
     E.RESTORATION_INTENDED: IntentKind.RESTORE,
 }
-VERIFICATIONS = frozenset({E.ISOLATION_VERIFIED, E.RENEWAL_VERIFIED, E.RESTORATION_VERIFIED})
-FAILURES = frozenset({E.ISOLATION_FAILED, E.RENEWAL_FAILED, E.ACTION_ABANDONED})
 # The usual trigger of each event that needs no verification; `_trigger_of` has the exceptions.
 _TRIGGERS = {
     E.PRECAUTION_TAKEN: Trigger.FIRST_SIGN,
@@ -42,7 +41,7 @@ _TRIGGERS = {
     E.NODE_HANDED_BACK: Trigger.HANDED_BACK,
     E.NODE_FORGOTTEN: Trigger.VANISHED,
 }
-KINDS = frozenset({*INTENTS, *VERIFICATIONS, *FAILURES, *_TRIGGERS})
+KINDS = frozenset({*INTENTS, *ev.kinds_of(ev.Verification), *ev.kinds_of(ev.ActionEnd), *_TRIGGERS})
 
 
 class Move(NamedTuple):
@@ -83,20 +82,20 @@ class ServerStages:
             BadDataError: the table has no row for it. An action is refused as soon as it is intended.
             KeyError: it lacks data, or ends an action that was never intended.
         """
-        if event.kind in INTENTS:
+        if is_a(event, ev.Intention):
             self._begin_action(event)
-        elif event.kind in VERIFICATIONS:
+        elif is_a(event, ev.Verification):
             return self._complete_action(event)
-        elif event.kind in FAILURES and not event.is_echo:
+        elif is_a(event, ev.ActionEnd) and not event.is_echo:
             return self._fail_action(event)
-        elif event.kind in _TRIGGERS:
+        elif event.kind in _TRIGGERS and is_a(event, ev.OfNode):
             return self._apply_trigger(event)
         return None
 
     def follow(self, event: Event) -> Move | None:
         """Apply the next event of an incomplete journal. An event has no move if it depends on missing events."""
         try:
-            if event.kind is E.ISOLATION_INTENDED:
+            if is_a(event, ev.IsolationIntended):
                 server = event.data["node"]
                 trigger = server_machine.trigger_of_step(event.data)
                 if not server_machine.allows(self._stage_of(server), trigger):
@@ -125,11 +124,13 @@ class ServerStages:
     def _stage_of(self, server: str) -> Stage:
         return self.stages[server].stage if server in self.stages else Stage.SERVING
 
-    def _begin_action(self, event: Event) -> None:
+    def _begin_action(self, event: Event[ev.Intention]) -> None:
         """Remember an intended action. Its server moves only once the action is verified."""
         data = event.data
-        until_s = float(data.get("until_s") or 0.0)  # absent for a return
-        intent = Intent(data.get("key", ""), INTENTS[event.kind], data["node"], event.at_s, until_s)
+        until_s = 0.0  # for a return
+        if is_a(event, ev.IsolationIntended) or is_a(event, ev.RenewalIntended):
+            until_s = float(event.data.get("until_s") or 0.0)
+        intent = Intent(event.key, INTENTS[event.kind], data["node"], event.at_s, until_s)
         if intent.kind is IntentKind.ISOLATE:
             intent.trigger = server_machine.trigger_of_step(data)
         elif intent.kind is IntentKind.RESTORE:
@@ -137,17 +138,17 @@ class ServerStages:
         if intent.trigger is not None:
             server_machine.next_stage(self._stage_of(intent.node), intent.trigger)  # raises without a row
             intent.cause = cause_of(event)
-            intent.owner = data.get("by")
+            intent.owner = None if event.by is None else Actor(event.by)
         self.intents[intent.key] = intent
 
     def _complete_action(self, event: Event) -> Move | None:
-        intent = self.intents.pop(event.data.get("key", ""))
+        intent = self.intents.pop(event.key)
         if intent.trigger is None:  # a renewal
             return None
         cause = intent.cause or intent.trigger.value
         return self.move(intent.node, intent.trigger, event.at_s, cause, intent.owner or POLICY)
 
-    def _fail_action(self, event: Event) -> Move:
+    def _fail_action(self, event: Event[ev.ActionEnd]) -> Move:
         """End an action that was refused, had no effect, or was given up.
 
         `stage` in the event names the stage that a failed step leaves. Without it the server was serving, or the event
@@ -156,11 +157,11 @@ class ServerStages:
         intent = self.intents.pop(event.data["key"])
         has_earlier_steps = intent.kind is IntentKind.ISOLATE and intent.node in self.stages
         is_dropped = has_earlier_steps and "stage" not in event.data
-        is_abandoned = event.kind is E.ACTION_ABANDONED and not event.data.get("failed")
+        is_abandoned = is_a(event, ev.ActionAbandoned) and not event.data.get("failed")
         trigger = Trigger.LEFT_ALONE if is_dropped else Trigger.STEP_FAILED
         return self.move(intent.node, trigger, event.at_s, ABANDONED if is_abandoned else FAILED)
 
-    def _apply_trigger(self, event: Event) -> Move | None:
+    def _apply_trigger(self, event: Event[ev.OfNode]) -> Move | None:
         """Move a server for an event that needs no verification."""
         server = event.data["node"]
         trigger = _trigger_of(event, self._stage_of(server))
@@ -172,20 +173,19 @@ class ServerStages:
 
 def cause_of(event: Event) -> str | None:
     """Return why an event moves its server, or intends to; None if only its trigger is known."""
-    if event.kind is E.ISOLATION_EXPIRED and event.data.get("reason") == GONE:
+    if event.kind is E.ISOLATION_EXPIRED and event.reason == GONE:
         return Trigger.VANISHED.value
-    return event.data.get("cause") or earlier_releases.cause_of(event)
+    return (event.data.get("cause") if is_a(event, ev.Caused) else None) or earlier_releases.cause_of(event)
 
 
 def _trigger_of(event: Event, stage: Stage) -> Trigger | None:
     """Return the trigger of an event that needs no verification; None if the server stays in its stage."""
-    match event.kind:
-        case E.PRECAUTION_ENDED if stage is not Stage.PRECAUTION:  # it was taken during a probation
-            return None
-        case E.PROBATION_ADVANCED if "cause" not in event.data:  # the server has earned its share
-            return None
-        case E.ISOLATION_EXPIRED if event.data.get("is_given_back"):
-            return Trigger.GIVEN_BACK
-        case E.NODE_TAKEN_OVER if not event.data.get("is_held"):  # a person has only set its weight
-            return Trigger.LEFT_ALONE
+    if event.kind is E.PRECAUTION_ENDED and stage is not Stage.PRECAUTION:  # it was taken during a probation
+        return None
+    if is_a(event, ev.ProbationAdvanced) and "cause" not in event.data:  # the server has earned its share
+        return None
+    if is_a(event, ev.IsolationExpired) and event.data.get("is_given_back"):
+        return Trigger.GIVEN_BACK
+    if is_a(event, ev.NodeTakenOver) and not event.data.get("is_held"):  # a person has only set its weight
+        return Trigger.LEFT_ALONE
     return _TRIGGERS[event.kind]

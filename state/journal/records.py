@@ -189,11 +189,6 @@ class NodeRecord:
         """Whether its latest step is a lower weight, which leaves it some requests. That step may have ended."""
         return self.weight_share is not None
 
-    @property
-    def reduction(self) -> dict[str, float]:
-        """What marks an event as being about a reduction; empty for a drain."""
-        return {} if self.weight_share is None else {"weight_share": self.weight_share}
-
     def withdraw_isolation(self) -> None:
         """Count one isolation less, because the latest was a mistake."""
         if self.relapses:

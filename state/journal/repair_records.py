@@ -5,11 +5,13 @@
 A repair is *abandoned* if it ends without a verdict. `state/nodes/repair/` decides on these events.
 """
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
 from enum import StrEnum
 
+from state.machine import event_fields as ev
 from state.machine.event import Event, EventKind
+from state.machine.event_fields import is_a
 
 KEPT_S = 7 * 24 * 3600.0  # for which past repairs count towards a proposal
 RUNS_KEPT = 100  # of each server
@@ -151,30 +153,50 @@ class FailedProgram:
 Repairs = dict[str, RepairRecord]  # by server
 
 
+def apply(repairs: Repairs, event: Event[ev.OfRepair]) -> None:
+    """Update the record of the event's server; `KeyError` if that needs an earlier event."""
+    if is_a(event, ev.RepairRequested):
+        _requested(repairs, event)
+    elif is_a(event, ev.RepairStarted):
+        _started(repairs, event)
+    elif is_a(event, ev.RepairProgramIntended):
+        _program_intended(repairs, event)
+    elif is_a(event, ev.RepairProgramEnded):
+        _program_ended(repairs, event)
+    elif is_a(event, ev.RepairTrialBegan):
+        _trial_began(repairs, event)
+    elif is_a(event, ev.RepairJudged):
+        _judged(repairs, event)
+    elif is_a(event, ev.RepairAbandoned):
+        _move(repairs[event.node], RepairStage.ABANDONED, event)
+    elif is_a(event, ev.RepairFaultEnded):
+        repairs[event.node].failed_steps = 0
+
+
 def note_program_result(failed: dict[str, FailedProgram], event: Event) -> None:
     """Add a program that has failed to `failed`, or remove one that has worked; other events change nothing."""
-    data = event.data
-    if event.kind is not EventKind.REPAIR_PROGRAM_ENDED or "has_worked" not in data:
+    if not is_a(event, ev.RepairProgramEnded) or "has_worked" not in event.data:
         return
+    data = event.data
     step = data["step"] if data["purpose"] == Purpose.REPAIR else 0
     key = f"{step}/{data['service']}"
     earlier = failed.pop(key, None)
     if not data["has_worked"]:
         since_s = event.at_s if earlier is None else earlier.since_s
         failed[key] = FailedProgram(
-            data["service"], step, data["node"], data["problem"], data.get("output", ""), since_s
+            data["service"], step, data["node"], data["problem"] or "", data.get("output") or "", since_s
         )
 
 
-def proven_programs(repairs: Repairs, event: Event) -> Sequence[str]:
+def proven_programs(repairs: Repairs, event: Event[ev.OfRepair]) -> Sequence[str]:
     """The checksums of the repair programs that are known to have worked, by an event that `repairs` includes."""
     record = repairs[event.data["node"]]
     if record.has_worked and record.checksum is not None and event.kind is EventKind.REPAIR_PROGRAM_ENDED:
         return [record.checksum]
-    return list(event.data.get("proven_programs", ()))
+    return (event.data.get("proven_programs") or ()) if is_a(event, ev.PlannedRepair) else ()
 
 
-def _requested(repairs: Repairs, event: Event) -> None:
+def _requested(repairs: Repairs, event: Event[ev.PlannedRepair]) -> None:
     record = repairs.setdefault(event.data["node"], RepairRecord("", RepairStage.REQUESTED, event.at_s))
     _move(record, RepairStage.REQUESTED, event)
     record.service = event.data["service"]
@@ -184,7 +206,7 @@ def _requested(repairs: Repairs, event: Event) -> None:
     record.has_own_drain = False
 
 
-def _started(repairs: Repairs, event: Event) -> None:
+def _started(repairs: Repairs, event: Event[ev.RepairStarted]) -> None:
     for node in [node for node, record in repairs.items() if event.at_s - record.since_s > KEPT_S]:
         if not repairs[node].is_open:
             del repairs[node]
@@ -204,7 +226,7 @@ def _started(repairs: Repairs, event: Event) -> None:
     record.ran_s = record.has_worked = record.has_restarted = None
 
 
-def _program_intended(repairs: Repairs, event: Event) -> None:
+def _program_intended(repairs: Repairs, event: Event[ev.RepairProgramIntended]) -> None:
     record = repairs[event.data["node"]]
     is_repair = event.data["purpose"] == Purpose.REPAIR
     _move(record, RepairStage.RUNNING if is_repair else RepairStage.SAVING_EVIDENCE, event)
@@ -218,24 +240,24 @@ def _program_intended(repairs: Repairs, event: Event) -> None:
         record.checksum = event.data.get("checksum")
 
 
-def _program_ended(repairs: Repairs, event: Event) -> None:
+def _program_ended(repairs: Repairs, event: Event[ev.RepairProgramEnded]) -> None:
     record = repairs[event.data["node"]]
     is_repair = event.data["purpose"] == Purpose.REPAIR
     _move(record, RepairStage.STARTING if is_repair else RepairStage.READY, event)
     record.key = ""
     if is_repair:
-        record.problem = event.data.get("problem", "")
+        record.problem = event.data.get("problem") or ""
         record.has_worked = event.data.get("has_worked")
         record.ran_s = None if record.start_timeout_s is None else event.at_s
 
 
-def _trial_began(repairs: Repairs, event: Event) -> None:
+def _trial_began(repairs: Repairs, event: Event[ev.RepairTrialBegan]) -> None:
     record = repairs[event.data["node"]]
     _move(record, RepairStage.ON_TRIAL, event)
     record.has_restarted = event.data.get("has_restarted")
 
 
-def _judged(repairs: Repairs, event: Event) -> None:
+def _judged(repairs: Repairs, event: Event[ev.RepairJudged]) -> None:
     record = repairs[event.data["node"]]
     helped = event.data["helped"]
     _move(record, RepairStage.HELPED if helped else RepairStage.NOT_HELPED, event)
@@ -245,26 +267,6 @@ def _judged(repairs: Repairs, event: Event) -> None:
         record.cures_s = [*record.cures_s, record.started_s][-RUNS_KEPT:]
 
 
-def _fault_ended(repairs: Repairs, event: Event) -> None:
-    repairs[event.data["node"]].failed_steps = 0
-
-
-def _abandoned(repairs: Repairs, event: Event) -> None:
-    _move(repairs[event.data["node"]], RepairStage.ABANDONED, event)
-
-
 def _move(record: RepairRecord, stage: RepairStage, event: Event) -> None:
     record.stage = stage
     record.since_s = event.at_s
-
-
-EFFECTS: Mapping[EventKind, Callable[[Repairs, Event], None]] = {
-    EventKind.REPAIR_REQUESTED: _requested,
-    EventKind.REPAIR_STARTED: _started,
-    EventKind.REPAIR_PROGRAM_INTENDED: _program_intended,
-    EventKind.REPAIR_PROGRAM_ENDED: _program_ended,
-    EventKind.REPAIR_TRIAL_BEGAN: _trial_began,
-    EventKind.REPAIR_JUDGED: _judged,
-    EventKind.REPAIR_ABANDONED: _abandoned,
-    EventKind.REPAIR_FAULT_ENDED: _fault_ended,
-}

@@ -7,6 +7,7 @@ and raises an error. Texts composed here are part of the state: changing one nee
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
+from typing import Any, cast
 
 from metrics.errors import BadDataError
 from state.action import ExemptionKind, Reply
@@ -21,27 +22,18 @@ from state.journal.records import (
     from_event,
 )
 from state.journal.typed_values import from_json
-from state.machine.event import Event, EventKind as E, Phase
+from state.machine import event_fields as ev
+from state.machine.event import Event, EventKind as E, Fields, Phase
+from state.machine.event_fields import is_a
 from state.machine.state_machine import TRIGGERS, Facts
 
-Effect = Callable[[DurableState, Event], object]
+type Effect[F: Fields] = Callable[[DurableState, Event[F]], None]
 
 # The causes of SAFE_MODE that only doubt the evidence.
 DOUBTS: frozenset[E | None] = frozenset({E.STORM_DETECTED, E.SENSORS_DOUBTED})
 SELF_ENDING: frozenset[E | None] = frozenset({None, *DOUBTS})
 RETRIED: frozenset[E | None] = frozenset({E.PHASE_FAILED, E.PHASE_UNDECIDED})
-_EFFECTS: dict[E, Effect] = {
-    E.CONFIG_RELOADED: lambda state, _: state.blocked.clear(),
-    E.GRAVITY_WELL_CONFIRMED: lambda state, event: state.wells.add(event.data["subject"]),
-    E.ISOLATION_BLOCKED: lambda state, event: state.blocked.update({event.data["subject"]: str(event.data["guard"])}),
-    E.LEFT_IN_ENDED: lambda state, event: state.spared.pop(event.data["node"]),
-    E.NODE_RETIRED: lambda state, event: state.retired.add(event.data["node"]),
-    E.RETIREMENT_ENDED: lambda state, event: state.retired.remove(event.data["node"]),
-    E.ISOLATION_REQUEST_ENDED: lambda state, event: state.requests.pop(event.data["node"]),
-    E.ZONE_SHIFT_ENDED: lambda state, event: state.zones.pop(event.data["zone"]),
-    E.EXEMPTION_ENDED: lambda state, event: state.exemptions.pop(event.data["node"]),
-    E.PROBE_INTENDED: lambda state, event: state.probes.update({event.data["probe"]: dict(event.data)}),
-}
+_EFFECTS: dict[E, Effect[Any]] = {}
 COMMANDS_KEPT = 256  # a repeated command is recognised among the latest of them; clients retry within minutes
 
 
@@ -55,19 +47,17 @@ def apply(state: DurableState, event: Event, *, follows_gap: bool = False) -> Se
     """
     if event.is_echo:
         return ()
-    if group := event.data.get(records.HEALING_GROUP):
-        with state.selected(group):
-            data = {name: value for name, value in event.data.items() if name != records.HEALING_GROUP}
-            return apply(state, replace(event, data=data), follows_gap=follows_gap)
+    if group := event.stored.get(records.HEALING_GROUP):
+        with state.selected(str(group)):
+            return apply(state, in_healing_group(event, ""), follows_gap=follows_gap)
     if event.kind in TRIGGERS:
         facts = Facts(
-            coherent=event.data.get("exit_code") == 0,
+            coherent=is_a(event, ev.RunEnded) and event.data.get("exit_code") == 0,
             held=state.safe_mode is not None,
             in_flight=bool(state.intents),
             repairing=not state.open_trials,
             other_trial=any(trial is not state.trial for trial in state.open_trials),
-            overruled=state.safe_mode_cause in DOUBTS
-            and (event.data.get("by", POLICY) != POLICY or "outage" in event.data),
+            overruled=state.safe_mode_cause in DOUBTS and _overrules_doubts(event),
         )
         refusal = state.machine.fire(event.kind, facts)
         if refusal is not None and not follows_gap:
@@ -88,77 +78,129 @@ def replay(state: DurableState, events: Iterable[Event]) -> DurableState:
     return state
 
 
-def _on(*kinds: E) -> Callable[[Effect], Effect]:
-    """Declare the effect of these events."""
+def in_healing_group(event: Event, group: str) -> Event:
+    """Return an event that names this group of parameters, or none for ""."""
+    data = {name: value for name, value in event.stored.items() if name != records.HEALING_GROUP}
+    if group:
+        data[records.HEALING_GROUP] = group
+    return replace(event, data=cast("Fields", data))
 
-    def register(effect: Effect) -> Effect:
-        _EFFECTS.update(dict.fromkeys(kinds, effect))
+
+def _overrules_doubts(event: Event) -> bool:
+    """Whether an action is an operator's, or an urgent return."""
+    return event.by not in (None, POLICY) or (is_a(event, ev.RestorationIntended) and bool(event.data.get("outage")))
+
+
+def _on[F: Fields](fields: type[F]) -> Callable[[Effect[F]], Effect[F]]:
+    """Declare the effect of the events with these fields."""
+
+    def register(effect: Effect[F]) -> Effect[F]:
+        _EFFECTS.update(dict.fromkeys(ev.kinds_of(fields), effect))
         return effect
 
     return register
 
 
-@_on(E.RUN_STARTED, E.RESTARTED)
-def _run_started(state: DurableState, event: Event) -> None:
+@_on(ev.Beginning)
+def _run_started(state: DurableState, event: Event[ev.Beginning]) -> None:
     state.epoch = int(event.data["epoch"])
     state.blocked.clear()  # other limits may apply from now on
 
 
-@_on(E.GRAVITY_WELL_GONE)
-def _well_gone(state: DurableState, event: Event) -> None:
+@_on(ev.ConfigReloaded)
+def _config_reloaded(state: DurableState, _event: Event) -> None:
+    state.blocked.clear()
+
+
+@_on(ev.GravityWellConfirmed)
+def _well_confirmed(state: DurableState, event: Event[ev.GravityWellConfirmed]) -> None:
+    state.wells.add(event.data["subject"])
+
+
+@_on(ev.IsolationBlocked)
+def _isolation_blocked(state: DurableState, event: Event[ev.IsolationBlocked]) -> None:
+    state.blocked[event.data["subject"]] = str(event.data["guard"])
+
+
+@_on(ev.LeftInEnded)
+def _left_in_ended(state: DurableState, event: Event[ev.LeftInEnded]) -> None:
+    del state.spared[event.data["node"]]
+
+
+@_on(ev.NodeRetired)
+def _retired(state: DurableState, event: Event[ev.NodeRetired]) -> None:
+    state.retired.add(event.data["node"])
+
+
+@_on(ev.RetirementEnded)
+def _retirement_ended(state: DurableState, event: Event[ev.RetirementEnded]) -> None:
+    state.retired.remove(event.data["node"])
+
+
+@_on(ev.IsolationRequestEnded)
+def _request_ended(state: DurableState, event: Event[ev.IsolationRequestEnded]) -> None:
+    del state.requests[event.data["node"]]
+
+
+@_on(ev.ZoneShiftEnded)
+def _zone_shift_ended(state: DurableState, event: Event[ev.ZoneShiftEnded]) -> None:
+    del state.zones[event.data["zone"]]
+
+
+@_on(ev.GravityWellGone)
+def _well_gone(state: DurableState, event: Event[ev.GravityWellGone]) -> None:
     state.wells.discard(event.data["subject"])
     state.blocked.pop(event.data["subject"], None)
 
 
-def _service(state: DurableState, event: Event) -> records.ServiceRecord:
-    """The record of the event's service."""
-    return state.services.setdefault(event.data["service"], records.ServiceRecord())
+def _service(state: DurableState, name: str) -> records.ServiceRecord:
+    return state.services.setdefault(name, records.ServiceRecord())
 
 
-@_on(E.ISOLATION_REQUESTED)
-def _requested(state: DurableState, event: Event) -> None:
+@_on(ev.IsolationRequested)
+def _requested(state: DurableState, event: Event[ev.IsolationRequested]) -> None:
     state.requests[event.data["node"]] = from_event(records.IsolationRequest, event, since_s=event.at_s)
 
 
-@_on(E.ZONE_SHIFT_STARTED)
-def _zone_shift_started(state: DurableState, event: Event) -> None:
+@_on(ev.ZoneShiftStarted)
+def _zone_shift_started(state: DurableState, event: Event[ev.ZoneShiftStarted]) -> None:
     state.zones[event.data["zone"]] = from_event(records.ZoneShift, event, since_s=event.at_s)
     state.requests.pop(event.data["zone"], None)
     state.blocked.pop(event.data["zone"], None)
 
 
-@_on(E.HOST_FOUND_BAD)
-def _host_found_bad(state: DurableState, event: Event) -> None:
+@_on(ev.HostFoundBad)
+def _host_found_bad(state: DurableState, event: Event[ev.HostFoundBad]) -> None:
     state.hosts[event.data["host"]] = from_event(records.BadHost, event)
 
 
-@_on(E.CORDON_REQUESTED)
-def _cordon_requested(state: DurableState, event: Event) -> None:
+@_on(ev.CordonRequested)
+def _cordon_requested(state: DurableState, event: Event[ev.CordonRequested]) -> None:
     request = from_event(records.IsolationRequest, event, since_s=event.at_s, cluster="", to_cordon=True)
     state.requests[event.data["host"]] = request
 
 
-@_on(E.CORDON_INTENDED)
-def _cordon_intended(state: DurableState, event: Event) -> None:
+@_on(ev.CordonIntended)
+def _cordon_intended(state: DurableState, event: Event[ev.CordonIntended]) -> None:
     record = state.hosts[event.data["host"]]
-    record.cordoned_by = event.data["by"]
+    record.cordoned_by = records.Actor(event.data["by"])
     record.until_s = event.data["until_s"]
     state.requests.pop(event.data["host"], None)
 
 
-@_on(E.CORDON_VERIFIED)
-def _cordon_verified(state: DurableState, event: Event) -> None:
+@_on(ev.CordonVerified)
+def _cordon_verified(state: DurableState, event: Event[ev.CordonVerified]) -> None:
     state.hosts[event.data["host"]].is_cordoned = True
 
 
-@_on(E.HOST_CLEARED)
-def _host_cleared(state: DurableState, event: Event) -> None:
+@_on(ev.HostCleared)
+def _host_cleared(state: DurableState, event: Event[ev.HostCleared]) -> None:
     del state.hosts[event.data["host"]]
     state.requests.pop(event.data["host"], None)
 
 
-@_on(E.ACTION_APPLIED, E.ACTION_REFUSED, E.ACTION_UNKNOWN)
-def _replied(state: DurableState, event: Event) -> None:
+@_on(ev.ActionReply)
+def _replied(state: DurableState, event: Event[ev.ActionReply]) -> None:
     key = event.data["key"]
     if key in state.intents:
         state.intents[key].reply = Reply(event.kind.removeprefix("ACTION_").lower())
@@ -166,14 +208,14 @@ def _replied(state: DurableState, event: Event) -> None:
         raise KeyError(key)
 
 
-@_on(E.ISOLATION_FAILED)
-def _isolation_failed(state: DurableState, event: Event) -> None:
+@_on(ev.IsolationFailed)
+def _isolation_failed(state: DurableState, event: Event[ev.IsolationFailed]) -> None:
     intent = state.intents[event.data["key"]]
     _hold(state, event, f"{intent.kind} of {intent.node} failed: {event.data['reason']}")
 
 
-@_on(E.ISOLATION_JUDGED)
-def _isolation_judged(state: DurableState, event: Event) -> None:
+@_on(ev.IsolationJudged)
+def _isolation_judged(state: DurableState, event: Event[ev.IsolationJudged]) -> None:
     """An isolation that did not help is not an offence, and the node is not isolated for the same reason again."""
     data, node = event.data, event.data["node"]
     record = state.nodes[node]
@@ -193,8 +235,8 @@ def _isolation_judged(state: DurableState, event: Event) -> None:
         state.spared[name] = left
 
 
-@_on(E.OFFENCE_FORGIVEN)
-def _forgiven(state: DurableState, event: Event) -> None:
+@_on(ev.OffenceForgiven)
+def _forgiven(state: DurableState, event: Event[ev.OffenceForgiven]) -> None:
     record = state.nodes[event.data["node"]]
     record.offences -= 1
     record.relapses = None
@@ -202,27 +244,32 @@ def _forgiven(state: DurableState, event: Event) -> None:
         del state.nodes[event.data["node"]]
 
 
-@_on(E.NODE_FLAPPING, E.FLAPPING_ENDED)
-def _flapping(state: DurableState, event: Event) -> None:
-    state.nodes[event.data["node"]].flapping = event.kind is E.NODE_FLAPPING
+@_on(ev.NodeFlapping)
+def _flapping(state: DurableState, event: Event[ev.NodeFlapping]) -> None:
+    state.nodes[event.data["node"]].flapping = True
 
 
-@_on(E.REPAIR_BLOCKED)
-def _repair_blocked(state: DurableState, event: Event) -> None:
+@_on(ev.FlappingEnded)
+def _flapping_ended(state: DurableState, event: Event[ev.FlappingEnded]) -> None:
+    state.nodes[event.data["node"]].flapping = False
+
+
+@_on(ev.RepairBlocked)
+def _repair_blocked(state: DurableState, event: Event[ev.RepairBlocked]) -> None:
     if event.data.get("is_starting") and event.data["node"] in state.nodes:
         state.nodes[event.data["node"]].was_starting = True
 
 
-@_on(*repair_records.EFFECTS)
-def _repair_changed(state: DurableState, event: Event) -> None:
-    repair_records.EFFECTS[event.kind](state.repairs, event)
+@_on(ev.OfRepair)
+def _repair_changed(state: DurableState, event: Event[ev.OfRepair]) -> None:
+    repair_records.apply(state.repairs, event)
     state.actions += event.kind is E.REPAIR_PROGRAM_INTENDED
     repair_records.note_program_result(state.failed_programs, event)
     state.proven_programs.update(repair_records.proven_programs(state.repairs, event))
 
 
-@_on(E.TRIAL_STARTED)
-def _trial_started(state: DurableState, event: Event) -> None:
+@_on(ev.TrialStarted)
+def _trial_started(state: DurableState, event: Event[ev.TrialStarted]) -> None:
     data = event.data
     values = {"number": data["trial"], "previous": dict(data["from"]), "proposed": dict(data["to"])}
     state.trial = from_event(Trial, event, started_s=event.at_s, **values)
@@ -236,8 +283,8 @@ def _trial_started(state: DurableState, event: Event) -> None:
     _note_alpha(state, state.trial.previous, event)
 
 
-@_on(E.TRIAL_STEERED)
-def _trial_steered(state: DurableState, event: Event) -> None:
+@_on(ev.TrialSteered)
+def _trial_steered(state: DurableState, event: Event[ev.TrialSteered]) -> None:
     trial = state.open_trial()
     _note_healing(state, event)
     _note_alpha(state, trial.proposed, event)
@@ -250,21 +297,21 @@ def _trial_steered(state: DurableState, event: Event) -> None:
     state.actions += 1
 
 
-def _note_healing(state: DurableState, event: Event) -> None:
+def _note_healing(state: DurableState, event: Event[ev.Learned]) -> None:
     """Take over the fields of the healing record that an event of a trial names."""
     if fields := event.data.get("healing"):
         state.healing = records.HealingRecord(**fields) if state.healing is None else replace(state.healing, **fields)
 
 
-def _note_alpha(state: DurableState, replaced: Mapping[str, float], event: Event) -> None:
+def _note_alpha(state: DurableState, replaced: Mapping[str, float], event: Event[ev.TrialStep]) -> None:
     """Note the time of a step that changes α, unless it goes back to the value before the trial."""
     earlier = state.open_trial().previous
     if event.data["to"].get(records.ALPHA) not in (replaced.get(records.ALPHA), earlier.get(records.ALPHA)):
         state.alpha_s = event.at_s
 
 
-@_on(E.TRIAL_APPLIED)
-def _trial_applied(state: DurableState, event: Event) -> None:
+@_on(ev.TrialApplied)
+def _trial_applied(state: DurableState, event: Event[ev.TrialApplied]) -> None:
     trial = state.open_trial()
     trial.applied, trial.applied_s = True, event.at_s
     trial.superseded = None
@@ -276,8 +323,8 @@ def _trial_applied(state: DurableState, event: Event) -> None:
         state.healing.shows_late = bool(event.data.get("late"))
 
 
-@_on(E.ROLLBACK_INTENDED)
-def _rollback_intended(state: DurableState, event: Event) -> None:
+@_on(ev.RollbackIntended)
+def _rollback_intended(state: DurableState, event: Event[ev.RollbackIntended]) -> None:
     trial = state.open_trial()
     _note_healing(state, event)
     trial.rollback_key, trial.rollback_s = event.data["key"], event.at_s
@@ -293,8 +340,8 @@ def _rollback_intended(state: DurableState, event: Event) -> None:
     _carried_out(state, trial, event, ProposalStatus.APPLIED, _judged(trial, event))
 
 
-@_on(E.TRIAL_KEPT)
-def _trial_kept(state: DurableState, event: Event) -> None:
+@_on(ev.TrialKept)
+def _trial_kept(state: DurableState, event: Event[ev.TrialKept]) -> None:
     trial = _close_trial(state, was_kept=True)
     data, replaced = event.data, event.data.get("replaced")
     _note_healing(state, event)
@@ -302,14 +349,14 @@ def _trial_kept(state: DurableState, event: Event) -> None:
         state.failed_trials = state.exhaustions = 0
         state.exhausted_until_s = 0.0
     elif trial.direction not in records.OPTIONAL_TRIALS:
-        state.failed_trials += not any(data.get(name) for name in ("improved", "interrupted", "well"))
+        state.failed_trials += not (data.get("improved") or data.get("interrupted") or data.get("well"))
     if trial.direction in records.MODELLED and not replaced:
         state.trust = _trust_after(state.trust, kept=True)
-    _note_tuned(state, trial, data.get("remaining", {}) if replaced else trial.proposed)
+    _note_tuned(state, trial, (data.get("remaining") or {}) if replaced else trial.proposed)
     _carried_out(state, trial, event, _status_after_keeping(event), _judged(trial, event))
 
 
-def _status_after_keeping(event: Event) -> ProposalStatus:
+def _status_after_keeping(event: Event[ev.TrialKept]) -> ProposalStatus:
     """A trial verifies its proposal if it has helped, or if the limits have held in a complete measurement."""
     data = event.data
     if data.get("replaced"):  # its values no longer apply
@@ -334,8 +381,8 @@ def _note_tuned(state: DurableState, trial: Trial, values: Mapping[str, float]) 
             state.tuned[name] = records.TunedParameter(usual, value)
 
 
-@_on(E.TRIAL_ROLLED_BACK)
-def _trial_rolled_back(state: DurableState, event: Event) -> None:
+@_on(ev.TrialRolledBack)
+def _trial_rolled_back(state: DurableState, event: Event[ev.TrialRolledBack]) -> None:
     trial = _close_trial(state, was_kept=False)
     state.failed_trials += (
         trial.fault != records.RollbackFault.NEITHER and trial.direction not in records.OPTIONAL_TRIALS
@@ -345,8 +392,8 @@ def _trial_rolled_back(state: DurableState, event: Event) -> None:
     _carried_out(state, trial, event, ProposalStatus.ROLLED_BACK)
 
 
-@_on(E.ROLLBACK_FAILED)
-def _rollback_failed(state: DurableState, event: Event) -> None:
+@_on(ev.RollbackFailed)
+def _rollback_failed(state: DurableState, event: Event[ev.RollbackFailed]) -> None:
     _hold(state, event, f"a rollback failed: {event.data['reason']}")
     reason = f"its rollback failed: {event.data['reason']}"
     _carried_out(state, state.open_trial(), event, ProposalStatus.ROLLBACK_FAILED, reason)
@@ -354,14 +401,14 @@ def _rollback_failed(state: DurableState, event: Event) -> None:
     state.trial = None
 
 
-@_on(E.ROLLBACK_REPEATED)
-def _rollback_repeated(state: DurableState, event: Event) -> None:
+@_on(ev.RollbackRepeated)
+def _rollback_repeated(state: DurableState, event: Event[ev.RollbackRepeated]) -> None:
     _failed_rollback(state).rollback_key = event.data["key"]
     state.actions += 1
 
 
-@_on(E.ROLLBACK_COMPLETED)
-def _rollback_completed(state: DurableState, event: Event) -> None:
+@_on(ev.RollbackCompleted)
+def _rollback_completed(state: DurableState, event: Event[ev.RollbackCompleted]) -> None:
     trial = _failed_rollback(state)
     if trial.proposal in state.proposals:
         _carried_out(state, trial, event, ProposalStatus.ROLLED_BACK, "its values no longer apply")
@@ -374,13 +421,13 @@ def _failed_rollback(state: DurableState) -> Trial:
     return state.failed_rollback
 
 
-@_on(E.KPIS_VANISHED)
-def _kpis_vanished(state: DurableState, event: Event) -> None:
+@_on(ev.KpisVanished)
+def _kpis_vanished(state: DurableState, event: Event[ev.KpisVanished]) -> None:
     _healing_record(state).vanished = from_event(records.VanishedKpis, event, at_s=event.at_s)
 
 
-@_on(E.SILENCE_REVIEWED)
-def _silence_reviewed(state: DurableState, event: Event) -> None:
+@_on(ev.SilenceReviewed)
+def _silence_reviewed(state: DurableState, event: Event[ev.SilenceReviewed]) -> None:
     record = _healing_record(state)
     record.vanished = None
     if event.data["was_cause"]:
@@ -397,7 +444,7 @@ def _carried_out(
     if trial.proposal is not None:
         record = state.proposals[trial.proposal]
         record.move(status, event.at_s, actor=records.TRIAL, reason=record.reason if reason is None else reason)
-        if measured := event.data.get("measured"):
+        if is_a(event, ev.Judgement) and (measured := event.data.get("measured")):
             record.kpis_before = _means(trial.baseline)
             record.kpis_after = _means(measured)
 
@@ -407,7 +454,7 @@ def _means(window: Mapping[str, float]) -> dict[str, float]:
     return {name: value for name, value in window.items() if name != "ticks" and not name.endswith("_se")}
 
 
-def _judged(trial: Trial, event: Event) -> str:
+def _judged(trial: Trial, event: Event[ev.TrialVerdict]) -> str:
     """Why a trial ends, with what was measured before it and since, as far as that was journaled."""
     data = event.data
     reason, measured, comparison = str(data.get("reason", "")), data.get("measured") or {}, data.get("comparison")
@@ -429,16 +476,16 @@ def _close_trial(state: DurableState, *, was_kept: bool) -> Trial:
     return trial
 
 
-@_on(E.HEALING_UNDONE)
-def _healing_undone(state: DurableState, event: Event) -> None:
+@_on(ev.HealingUndone)
+def _healing_undone(state: DurableState, event: Event[ev.HealingUndone]) -> None:
     record = _healing_record(state)
     record.suspected = dict(event.data["values"])
     record.suspected_violation = event.data["violation"]
     record.changed_s = event.at_s
 
 
-@_on(E.HEALING_REVIEWED)
-def _healing_reviewed(state: DurableState, event: Event) -> None:
+@_on(ev.HealingReviewed)
+def _healing_reviewed(state: DurableState, event: Event[ev.HealingReviewed]) -> None:
     record = _healing_record(state)
     if event.data["was_cause"]:
         record.harmful = record.suspected
@@ -446,8 +493,8 @@ def _healing_reviewed(state: DurableState, event: Event) -> None:
     record.suspected = None
 
 
-@_on(E.PARAMETERS_RESET)
-def _parameters_reset(state: DurableState, event: Event) -> None:
+@_on(ev.ParametersReset)
+def _parameters_reset(state: DurableState, event: Event[ev.ParametersReset]) -> None:
     record = _healing_record(state)
     record.resets = event.data["resets"]
     record.reset_s = event.at_s
@@ -461,39 +508,45 @@ def _healing_record(state: DurableState) -> records.HealingRecord:
     return state.healing
 
 
-@_on(E.HEALING_EXHAUSTED)
-def _healing_exhausted(state: DurableState, event: Event) -> None:
+@_on(ev.HealingExhausted)
+def _healing_exhausted(state: DurableState, event: Event[ev.HealingExhausted]) -> None:
     state.exhaustions, state.exhausted_until_s = event.data["exhaustions"], event.data["until_s"]
     state.failed_trials = 0
     if state.healing is not None and event.data.get("unseen"):
         state.healing.unseen_until_s = event.data["until_s"]
 
 
-@_on(E.LIMITS_RECOVERED)
+@_on(ev.LimitsRecovered)
 def _limits_recovered(state: DurableState, _event: Event) -> None:
     state.exhaustions = 0
     state.exhausted_until_s = 0.0
 
 
-@_on(E.PHASE_PASSED, E.PHASE_FAILED, E.PHASE_UNDECIDED)
-def _phase_ended(state: DurableState, event: Event) -> None:
+@_on(ev.PhaseEnd)
+def _phase_ended(state: DurableState, event: Event[ev.PhaseEnd]) -> None:
     state.phase_failures = 0 if event.kind is E.PHASE_PASSED else state.phase_failures + 1
     if state.phase_failures and state.phase is Phase.SAFE_MODE:
-        if event.data.get("needs_operator"):  # the cause is then the probe, which is not among the retried ones
+        if is_a(event, ev.PhaseFailed) and event.data.get("needs_operator"):
+            # The cause is then the probe, which is not among the retried ones.
             reason = "the ledger has not refused a forbidden transaction, or has moved more than was sent"
             _hold(state, replace(event, kind=E.PROBE_ENDED), reason)
         else:
             _hold(state, event, f"{event.data.get('phase')} has not passed")
 
 
-@_on(E.STORM_DETECTED, E.SENSORS_DOUBTED, E.INVARIANT_BREACHED)
-def _safe_mode_entered(state: DurableState, event: Event) -> None:
-    reason = {
-        E.STORM_DETECTED: "storm: {bad:.0f} of {assessed:.0f} nodes look bad at once",
-        E.SENSORS_DOUBTED: "sensors contradict service by {disagreement:.3f}",
-        E.INVARIANT_BREACHED: "invariant {invariant} does not hold",
-    }[event.kind]
-    _hold(state, event, reason.format_map(event.data))
+@_on(ev.StormDetected)
+def _storm_detected(state: DurableState, event: Event[ev.StormDetected]) -> None:
+    _hold(state, event, f"storm: {event.data['bad']:.0f} of {event.data['assessed']:.0f} nodes look bad at once")
+
+
+@_on(ev.SensorsDoubted)
+def _sensors_doubted(state: DurableState, event: Event[ev.SensorsDoubted]) -> None:
+    _hold(state, event, f"sensors contradict service by {event.data['disagreement']:.3f}")
+
+
+@_on(ev.InvariantBreached)
+def _invariant_breached(state: DurableState, event: Event[ev.InvariantBreached]) -> None:
+    _hold(state, event, f"invariant {event.data['invariant']} does not hold")
 
 
 def _hold(state: DurableState, event: Event, reason: str) -> None:
@@ -504,70 +557,95 @@ def _hold(state: DurableState, event: Event, reason: str) -> None:
         state.safe_mode, state.safe_mode_cause, state.safe_mode_since_s = reason, event.kind, event.at_s
 
 
-@_on(E.SAFE_MODE_LEFT, E.RESUMED)
-def _resumed(state: DurableState, event: Event) -> None:
-    """SAFE_MODE or a pause has ended."""
-    if event.kind is E.RESUMED:
-        state.pause = None
-    else:
-        state.safe_mode = state.safe_mode_cause = None
-        for group in state.all_groups:
-            group.failed_rollback = None  # whoever ends SAFE_MODE accepts the present values
+@_on(ev.SafeModeLeft)
+def _safe_mode_left(state: DurableState, event: Event) -> None:
+    state.safe_mode = state.safe_mode_cause = None
+    for group in state.all_groups:
+        group.failed_rollback = None  # whoever ends SAFE_MODE accepts the present values
     state.last_disturbance_s = event.at_s
 
 
-@_on(E.PAUSE_REQUESTED)
-def _pause_requested(state: DurableState, event: Event) -> None:
+@_on(ev.Resumed)
+def _resumed(state: DurableState, event: Event) -> None:
+    state.pause = None
+    state.last_disturbance_s = event.at_s
+
+
+@_on(ev.PauseRequested)
+def _pause_requested(state: DurableState, event: Event[ev.PauseRequested]) -> None:
     already_paused = state.phase is Phase.PAUSED  # it is prolonged, or shortened
     state.pause = from_event(records.PauseRecord, event, since_s=event.at_s, acknowledged=already_paused)
 
 
-@_on(E.PAUSED)
-def _paused(state: DurableState, event: Event) -> None:
+@_on(ev.Paused)
+def _paused(state: DurableState, event: Event[ev.Paused]) -> None:
     if state.pause is None:
         raise KeyError("a pause that was asked for")
     state.pause.acknowledged, state.pause.since_s = True, event.at_s
 
 
-@_on(E.SLOWNESS_ACCEPTED)
-def _slowness_accepted(state: DurableState, event: Event) -> None:
-    _service(state, event).accepted = from_event(records.AcceptedSlowness, event, at_s=event.at_s)
+@_on(ev.SlownessAccepted)
+def _slowness_accepted(state: DurableState, event: Event[ev.SlownessAccepted]) -> None:
+    _service(state, event.data["service"]).accepted = from_event(records.AcceptedSlowness, event, at_s=event.at_s)
 
 
-@_on(E.SERVICE_PAUSED, E.SERVICE_RESUMED, E.DEPLOYMENT_STARTED, E.DEPLOYMENT_ENDED)
-def _service_changed(state: DurableState, event: Event) -> None:
-    """A pause or a deployment of a service has begun, or ended."""
-    service, pause = _service(state, event), None
-    if "until_s" in event.data:
-        pause = from_event(records.PauseRecord, event, since_s=event.at_s, acknowledged=True)
-    if event.kind in (E.SERVICE_PAUSED, E.SERVICE_RESUMED):
-        service.pause = pause
+@_on(ev.ServicePaused)
+def _service_paused(state: DurableState, event: Event[ev.ServicePaused]) -> None:
+    pause = from_event(records.PauseRecord, event, since_s=event.at_s, acknowledged=True)
+    _service(state, event.data["service"]).pause = pause
+
+
+@_on(ev.ServiceResumed)
+def _service_resumed(state: DurableState, event: Event[ev.ServiceResumed]) -> None:
+    _service(state, event.data["service"]).pause = None
+
+
+@_on(ev.DeploymentStarted)
+def _deployment_started(state: DurableState, event: Event[ev.DeploymentStarted]) -> None:
+    service = _service(state, event.data["service"])
+    # A deployment that is extended has started servers already.
+    since_s = event.at_s if service.deployment is None else service.deployment.since_s
+    service.deployment = from_event(records.PauseRecord, event, since_s=since_s, acknowledged=True)
+
+
+@_on(ev.DeploymentEnded)
+def _deployment_ended(state: DurableState, event: Event[ev.DeploymentEnded]) -> None:
+    _service(state, event.data["service"]).deployment = None
+
+
+@_on(ev.Command)
+def _commanded(state: DurableState, event: Event[ev.Command]) -> None:
+    data = event.data
+    if (key := data.get("key")) is None:
         return
-    if pause is not None and service.deployment is not None:  # it is extended, and has started servers already
-        pause.since_s = service.deployment.since_s
-    service.deployment = pause
+    answer = {
+        "asked": data.get("asked"),
+        "accepted": data.get("accepted"),
+        "answer": data.get("answer"),
+        "guard": data.get("guard"),
+    }
+    if "refusal" in data:
+        answer["refusal"] = data["refusal"]
+    if "proposal" in data:
+        answer["proposal"] = data["proposal"]
+    state.commands[str(key)] = answer
+    while len(state.commands) > COMMANDS_KEPT:
+        del state.commands[next(iter(state.commands))]
 
 
-@_on(E.COMMANDED, E.COMMAND_REFUSED)
-def _commanded(state: DurableState, event: Event) -> None:
-    key = event.data.get("key")
-    if key is not None:
-        # An older journal has neither the guard nor its refusal.
-        answer = {name: event.data.get(name) for name in ("asked", "accepted", "answer", "guard")}
-        answer |= {name: event.data[name] for name in ("refusal", "proposal") if name in event.data}
-        state.commands[str(key)] = answer
-        while len(state.commands) > COMMANDS_KEPT:
-            del state.commands[next(iter(state.commands))]
+@_on(ev.ExemptionEnded)
+def _exemption_ended(state: DurableState, event: Event[ev.ExemptionEnded]) -> None:
+    del state.exemptions[event.data["node"]]
 
 
-@_on(E.NODE_EXEMPTED)
-def _exempted(state: DurableState, event: Event) -> None:
+@_on(ev.NodeExempted)
+def _exempted(state: DurableState, event: Event[ev.NodeExempted]) -> None:
     kind = ExemptionKind(event.data["kind"])
     state.exemptions[event.data["node"]] = from_event(records.Exemption, event, kind=kind)
 
 
-@_on(E.PROPOSAL_WRITTEN)
-def _proposal_written(state: DurableState, event: Event) -> None:
+@_on(ev.ProposalWritten)
+def _proposal_written(state: DurableState, event: Event[ev.ProposalWritten]) -> None:
     """Add a proposal; if there are too many, drop the oldest closed ones."""
     values = {"status": ProposalStatus.PROPOSED, "written_s": event.at_s, "since_s": event.at_s}
     record = from_event(records.ProposalRecord, event, previous=event.data.get("from"), **values)
@@ -577,14 +655,19 @@ def _proposal_written(state: DurableState, event: Event) -> None:
         del state.proposals[name]
 
 
-@_on(E.PROPOSAL_DECIDED)
-def _proposal_decided(state: DurableState, event: Event) -> None:
+@_on(ev.ProposalDecided)
+def _proposal_decided(state: DurableState, event: Event[ev.ProposalDecided]) -> None:
     record, status = state.proposals[event.data["id"]], ProposalStatus(event.data["status"])
     record.move(status, event.at_s, actor=event.data["by"], reason=str(event.data.get("reason", "")))
 
 
-@_on(E.PROBE_ENDED)
-def _probe_ended(state: DurableState, event: Event) -> None:
+@_on(ev.ProbeIntended)
+def _probe_intended(state: DurableState, event: Event[ev.ProbeIntended]) -> None:
+    state.probes[event.data["probe"]] = dict(event.data)
+
+
+@_on(ev.ProbeEnded)
+def _probe_ended(state: DurableState, event: Event[ev.ProbeEnded]) -> None:
     state.last_disturbance_s = event.at_s
 
 

@@ -6,7 +6,6 @@ The budgets must count a server from the moment in which a step may have reached
 as soon as that is intended, and the `Intent` keeps the records that hold again if the step fails.
 """
 
-from collections.abc import Callable, Mapping
 from dataclasses import replace
 
 from metrics.errors import BadDataError
@@ -15,7 +14,9 @@ from state.journal.baseline_records import Baseline
 from state.journal.moves import Move, ServerStages
 from state.journal.records import POLICY, DurableState, IntentKind, NodeRecord
 from state.journal.typed_values import from_json
+from state.machine import event_fields as ev
 from state.machine.event import Event, EventKind as E
+from state.machine.event_fields import is_a
 from state.machine.return_causes import ReturnCause
 from state.machine.server_machine import ISOLATED, STEPS, Stage, Trigger
 
@@ -24,25 +25,25 @@ KINDS = moves.KINDS | {E.MAINTENANCE_INTENDED, E.PROBE_ENDED}
 
 def apply(state: DurableState, event: Event) -> Move | None:
     """Apply an event of one of `KINDS`, and return its move if it has one; errors as for `ServerStages.apply`."""
-    if event.kind is E.PROBE_ENDED:
+    if is_a(event, ev.ProbeEnded):
         node = state.probes.pop(event.data["probe"]).get("node")
         return None if node is None else forget_probed(state, node, event)
-    if event.kind in moves.FAILURES:
+    if is_a(event, ev.ActionEnd):
         action_failed(state, event)
-    elif event.kind is E.RENEWAL_VERIFIED:
+    elif is_a(event, ev.RenewalVerified):
         renewal = state.intents[event.data["key"]]
         state.nodes[renewal.node].until_s = renewal.until_s
     try:
         move = ServerStages(state.stages, state.intents).apply(event)
     except BadDataError as refusal:
-        raise BadDataError(f"an event about {event.data.get('node')!r} contradicts the state: {refusal}") from None
+        raise BadDataError(f"an event about {event.node!r} contradicts the state: {refusal}") from None
     if move is not None and move.server in state.nodes:
         _after_move(state, move)
     if event.kind in moves.INTENTS:
         state.actions += 1
-    if event.kind in _EFFECTS:
-        _EFFECTS[event.kind](state, event)
-    _note_limit(state, event)
+    _update_records(state, event)
+    if is_a(event, ev.ReturnFigures):
+        _note_limit(state, event)
     return move
 
 
@@ -58,7 +59,7 @@ def forget_probed(state: DurableState, node: str, event: Event) -> Move | None:
     return stages.move(node, Trigger.PROBATION_ENDED, event.at_s, ReturnCause.PROBE_OVER.value)
 
 
-def action_failed(state: DurableState, event: Event) -> None:
+def action_failed(state: DurableState, event: Event[ev.ActionEnd]) -> None:
     """Put back the records that a failed step has replaced. Of a server that was serving, only its offences remain."""
     intent = state.intents[event.data["key"]]
     if intent.kind is not IntentKind.ISOLATE:
@@ -95,16 +96,23 @@ def _after_move(state: DurableState, move: Move) -> None:
             del state.nodes[node]
 
 
-def _precaution_taken(state: DurableState, event: Event) -> None:
-    state.precautions[event.data["node"]] = records.from_event(records.Precaution, event)
-    state.actions += 1
+def _update_records(state: DurableState, event: Event) -> None:
+    if is_a(event, ev.PrecautionTaken):
+        state.precautions[event.data["node"]] = records.from_event(records.Precaution, event)
+        state.actions += 1
+    elif is_a(event, ev.PrecautionEnded):
+        del state.precautions[event.data["node"]]
+    elif is_a(event, ev.IsolationIntended):
+        _step_intended(state, event)
+    elif is_a(event, ev.MaintenanceIntended):
+        _maintenance_intended(state, event)
+    elif is_a(event, ev.RestorationIntended):
+        _return_intended(state, event)
+    elif is_a(event, ev.ProbationAdvanced) and "cause" not in event.data:  # a server that is only needed earns nothing
+        state.nodes[event.data["node"]].earned_share = event.data["earned_share"]
 
 
-def _precaution_ended(state: DurableState, event: Event) -> None:
-    del state.precautions[event.data["node"]]
-
-
-def _step_intended(state: DurableState, event: Event) -> None:
+def _step_intended(state: DurableState, event: Event[ev.IsolationIntended]) -> None:
     data = event.data
     node = data["node"]
     previous = state.nodes.get(node)
@@ -121,18 +129,19 @@ def _step_intended(state: DurableState, event: Event) -> None:
     intent.previous_precaution = state.precautions.pop(node, None)
     state.nodes[node] = record
     state.requests.pop(node, None)
-    bucket = state.services.setdefault(data["service"], records.ServiceRecord()) if "service" in data else state
+    service = data.get("service")
+    bucket = state if service is None else state.services.setdefault(service, records.ServiceRecord())
     bucket.tokens = data["tokens"]
     bucket.tokens_at_s = event.at_s
 
 
-def _maintenance_intended(state: DurableState, event: Event) -> None:
+def _maintenance_intended(state: DurableState, event: Event[ev.MaintenanceIntended]) -> None:
     record = state.nodes.get(event.data["node"])
     if record is not None and record.baseline is not None:
         record.baseline = replace(record.baseline, sessions_moved_s=event.at_s)
 
 
-def _return_intended(state: DurableState, event: Event) -> None:
+def _return_intended(state: DurableState, event: Event[ev.RestorationIntended]) -> None:
     data = event.data
     node = data["node"]
     if "share" in data:
@@ -143,23 +152,8 @@ def _return_intended(state: DurableState, event: Event) -> None:
         state.nodes[node].withdraw_isolation()
 
 
-def _probation_advanced(state: DurableState, event: Event) -> None:
-    if "cause" not in event.data:  # a server that is only needed has earned nothing
-        state.nodes[event.data["node"]].earned_share = event.data["earned_share"]
-
-
-def _note_limit(state: DurableState, event: Event) -> None:
+def _note_limit(state: DurableState, event: Event[ev.ReturnFigures]) -> None:
     """Keep the load of an overload that has given a server its requests back."""
     if "rate_limit" in event.data:
         data = event.data
         state.limits[data["cluster"]] = records.LoadLimit(data["rate_limit"], data["harm_before_s"], event.at_s)
-
-
-_EFFECTS: Mapping[E, Callable[[DurableState, Event], None]] = {
-    E.PRECAUTION_TAKEN: _precaution_taken,
-    E.PRECAUTION_ENDED: _precaution_ended,
-    E.ISOLATION_INTENDED: _step_intended,
-    E.MAINTENANCE_INTENDED: _maintenance_intended,
-    E.RESTORATION_INTENDED: _return_intended,
-    E.PROBATION_ADVANCED: _probation_advanced,
-}

@@ -10,7 +10,7 @@ import math
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum
-from typing import Any, Self
+from typing import Self, TypedDict, cast
 
 
 class EventKind(StrEnum):
@@ -127,19 +127,61 @@ class EventKind(StrEnum):
     SNAPSHOT = "SNAPSHOT"
 
 
+class Fields(TypedDict):
+    """The data of an event whose kind is not known. `is_a` in `event_fields.py` gives access to its fields."""
+
+
 @dataclass(frozen=True, slots=True)
-class Event:
+class Event[F: Fields = Fields]:
     """One durable fact.
 
     Attributes:
         kind: what happened.
         at_s: plant time, s.
-        data: JSON values only; numbers are finite.
+        data: the fields that `event_fields.py` declares for its kind, as JSON values; numbers are finite.
     """
 
     kind: EventKind
     at_s: float
-    data: Mapping[str, Any] = field(default_factory=dict)
+    data: F = field(default_factory=lambda: cast("F", {}))
+
+    @property
+    def node(self) -> str:
+        """The server that it names; "" if it names none."""
+        return self._text("node") or ""
+
+    @property
+    def subject(self) -> str:
+        """The server or the bad group that it names; "" if it names none."""
+        return self._text("node") or self._text("subject") or ""
+
+    @property
+    def service(self) -> str | None:
+        """The short name of the service that it names, which is "" for the only one; None if it names none."""
+        return self._text("service")
+
+    @property
+    def key(self) -> str:
+        """The idempotency key of its action or command; "" if it has none."""
+        return self._text("key") or ""
+
+    @property
+    def by(self) -> str | None:
+        """Who has decided it; None if it does not say."""
+        return self._text("by")
+
+    @property
+    def reason(self) -> str | None:
+        """Why it has happened; None if it does not say."""
+        return self._text("reason")
+
+    @property
+    def stored(self) -> Mapping[str, object]:
+        """Its data as a JSON object, for code that treats all fields alike."""
+        return self.data
+
+    def _text(self, name: str) -> str | None:
+        return cast("str | None", self.stored.get(name))
 
     @property
     def is_echo(self) -> bool:
@@ -147,7 +189,7 @@ class Event:
 
         An action that has failed and will be retried gives `ACTION_ABANDONED`, and then such an `ISOLATION_FAILED`.
         """
-        return self.kind is EventKind.ISOLATION_FAILED and bool(self.data.get("is_retried"))
+        return self.kind is EventKind.ISOLATION_FAILED and bool(self.stored.get("is_retried"))
 
     def canonical(self) -> bytes:
         """The one byte form that is hashed: sorted keys, no spaces, UTF-8, shortest floats.

@@ -12,7 +12,7 @@ Source: docs/isolation.md.
 """
 
 import math
-from typing import NamedTuple
+from typing import NamedTuple, cast
 
 import numpy as np
 
@@ -21,6 +21,7 @@ from metrics.observation import Bools, NodeId, RequestCounts
 from state.action import NoReduction
 from state.governor_inputs import Draft, NodeView, ServicePart
 from state.journal.records import NodeRecord, ZoneShift
+from state.machine import event_fields as ev
 from state.machine.return_causes import ReturnCause
 from state.nodes import isolation
 from state.nodes.effect.baseline import all_requests, part_of_requests
@@ -64,6 +65,10 @@ class Reduction(NamedTuple):
     target_share: float | None = None
     added_rate: float | None = None
     raised_from: float | None = None
+
+    def to_fields(self) -> ev.LowerWeight:
+        """Return it as fields of the event."""
+        return cast("ev.LowerWeight", self._asdict())
 
 
 class Recovery(NamedTuple):
@@ -189,7 +194,9 @@ class ReductionWatch:
             return np.zeros_like(view.active)
         harms_s = workload.harms_s()
         usual = workload.usual(view.among([node]))  # with its low weight, it may have no request open just now
-        own_s = np.fmax(harms_s[view.topology.index[node]], usual.harm_s if usual else 0.0)
+        index = view.topology.index[node]
+        usual_s = usual.harm_s if usual else 0.0
+        own_s = np.fmax(harms_s[index], usual_s)
         return np.asarray(harms_s < CLEARLY_BETTER * own_s)
 
 

@@ -4,7 +4,7 @@ from metrics.figures import Slowdown
 from metrics.observation import ServiceId
 from state.governor_inputs import Draft, NodeView
 from state.journal.records import Actor, DurableState
-from state.machine.event import EventKind
+from state.machine import event_fields as ev
 
 UNNAMED = "all"  # what commands call the only service of a fleet if it has no name
 
@@ -37,7 +37,7 @@ def accepted_at(state: DurableState) -> dict[str, float]:
 
 def _accept(draft: Draft, service: str, slowdown: Slowdown, actor: Actor) -> None:
     draft.record(
-        EventKind.SLOWNESS_ACCEPTED,
+        ev.SlownessAccepted,
         service=service,
         by=actor,
         measured_at_s=slowdown.at_s,

@@ -8,7 +8,6 @@ from collections import defaultdict
 from collections.abc import Collection, Iterator, Mapping
 from dataclasses import replace
 from functools import cached_property
-from typing import Any
 
 import numpy as np
 
@@ -21,6 +20,7 @@ from metrics.kpi import ERROR_RATIO, SLOW_RATIO, Kpi, kpi_alert
 from metrics.observation import ServiceId
 from state.governor_inputs import NodeView
 from state.journal.records import DurableState, IsolationRequest
+from state.machine import event_fields as ev
 from state.machine.event import BEFORE_GOVERNING
 from state.nodes.changes.change import NOTICED_S
 from state.nodes.slowness import slowdowns
@@ -75,7 +75,7 @@ class ServiceConditions:
         view: NodeView,
         state: DurableState,
         catalogue: Mapping[str, Kpi],
-        confirmations: Mapping[str, Mapping[str, Any]],
+        confirmations: Mapping[str, ev.GravityWellConfirmed],
     ) -> None:
         self._status = status
         self._view = view
@@ -217,7 +217,7 @@ class ServiceConditions:
         if group not in self._status.groups_looking_bad and group in self._confirmations:
             # It recovers, so its worst figure of this tick may be a harmless one.
             reason = self._confirmations[group].get("reason")
-            signal = self._confirmations[group].get("signal", signal)
+            signal = self._confirmations[group].get("signal") or signal
         is_slow = signal in self._slow_signals
         is_alone = self._sizes[index] == 1
         alert = kpi_alert(SLOW_RATIO, "Unhealthy") if is_slow else BAD

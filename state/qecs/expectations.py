@@ -228,8 +228,10 @@ class Expectations:
             return predicted
         measured = (limited_gains(environment, setting) for setting in errors)
         nearest = np.argmin([_distance(gains.k1, gains.k2, other.k1, other.k2) for other in measured], axis=0)
-        rows = np.array(list(errors.values()))
-        error = np.maximum(rows[nearest], rows[-1])
+        rows: Floats = np.array(list(errors.values()))
+        nearest_error: Floats = rows[nearest]
+        latest_error: Floats = rows[-1]
+        error = np.maximum(nearest_error, latest_error)
         losses: Floats = predicted * error
         # A cluster that wastes less than predicted still pays the full price of its couplings.
         losses[..., 2] += np.maximum(1.0 - error[..., 2], 0.0) * gains.effort / max(environment.load, 1e-9)

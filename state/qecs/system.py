@@ -18,6 +18,7 @@ from state.healing.strategies.submitted import Submitted
 from state.healing.strategy import Need, Plan, Strategy
 from state.healing.system import Check, Disturbance, Ending, HealedSystem
 from state.journal.records import ALPHA, GRAY_BOX, DurableState, Trial
+from state.machine import event_fields as ev
 from state.machine.event import Event, EventKind
 from state.nodes.guards.guards import Guard
 from state.qecs.declarations import ClusterPolicy
@@ -171,7 +172,7 @@ class ClusterHealing(HealedSystem):
         """The cause, the parameters that can help, and the evidence."""
         return diagnose(tick.assessment, need, tick.parameters)
 
-    def explanation(self, tick: Assessed) -> Mapping[str, str]:
+    def explanation(self, tick: Assessed) -> ev.Advice:
         """The likely cause by the nodes and the environment, and its remedy."""
         facts = (tick.assessment, tick.parameters, self._gravity_critical)
         return {"cause": likely_cause(*facts), "remedy": remedy(*facts)}

@@ -7,8 +7,10 @@ import pytest
 from rich.console import Console
 
 from controller.commands import tables
+from controller.views.history.history import History
 from controller.views.report.request_totals import totals_fields
-from state.journal.incidents import RELAPSE_S, IncidentHistory
+from state.journal.incidents import RELAPSE_S
+from state.machine import event_fields as ev
 from state.machine.event import Event, EventKind as E
 from state.nodes.evidence.departures import Departures
 
@@ -51,7 +53,7 @@ CASES = {
 def test_an_incident_lasts_until_the_server_has_proved_healthy(case):
     """What IACE does in between begins no new one."""
     events, spans = CASES[case]
-    incidents = IncidentHistory.of(events).incidents
+    incidents = History.of(events).incidents.all
     assert [(incident.start.at_s, incident.end and incident.end.at_s) for incident in incidents] == spans
 
 
@@ -66,7 +68,7 @@ def test_an_incident_lasts_until_the_server_has_proved_healthy(case):
 )
 def test_only_a_relapse_is_another_fault(events, faults):
     """A failed probation is none, and a server that comes back has not left."""
-    (incident,) = IncidentHistory.of(events).incidents
+    (incident,) = History.of(events).incidents.all
     assert [(fault.since_s, fault.until_s, fault.left_s) for fault in incident.faults] == faults
 
 
@@ -94,4 +96,4 @@ def test_only_a_listed_server_with_an_incident_leaves():
     departures = Departures()
     for listed in (["web1", "web2"], [], []):
         departures.update(draft, SimpleNamespace(topology=SimpleNamespace(index=listed)))
-    draft.record.assert_called_once_with(E.NODE_LEFT, node="web1")
+    draft.record.assert_called_once_with(ev.NodeLeft, node="web1")

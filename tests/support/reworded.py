@@ -27,7 +27,7 @@ REWORDED = (
 )
 # These have SQL, names of commands, or the frozen format of earlier releases besides their English.
 KEPT = (
-    *("controller/runtime/leadership/", "controller/views/report/former_answers.py"),
+    *("controller/runtime/leadership/", "state/journal/earlier_releases.py"),
     *("state/action.py", "state/journal/journal.py"),
 )
 # Texts that are values of JSON fields or of the journal, and the styles of a terminal.

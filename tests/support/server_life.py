@@ -9,9 +9,10 @@ from governor_stage import FakePlant, Stage as GovernorBench
 
 from metrics.observation import NO_SERVERS
 from state.action import IsolateNode, Reply, RestoreNode
-from state.governor_inputs import Draft, known
+from state.governor_inputs import Draft
 from state.journal.records import POLICY
-from state.machine.event import EventKind as E, Phase
+from state.machine import event_fields as ev
+from state.machine.event import Phase
 from state.machine.return_causes import ReturnCause
 from state.machine.server_machine import TABLE, Stage, Trigger
 from state.nodes.actions import intents
@@ -95,7 +96,7 @@ class ServerLife(GovernorBench):
         }
         match trigger:
             case Trigger.FIRST_SIGN:
-                draft.record(E.PRECAUTION_TAKEN, key="first", node=SERVER, weight_share=0.5, until_s=LIMIT_S)
+                draft.record(ev.PrecautionTaken, key="first", node=SERVER, weight_share=0.5, until_s=LIMIT_S)
             case Trigger.WEIGHT_SET:
                 self._step(draft, share=share)
             case Trigger.DRAIN_VERIFIED:
@@ -118,7 +119,7 @@ class ServerLife(GovernorBench):
 
     def _step(self, draft, share=None, replaces_first=None):
         key = f"isolate-{self.state.actions + 1}"
-        facts = known(weight_share=share, replaces_first=replaces_first)
+        facts = {"weight_share": share, "replaces_first": replaces_first}
         limits = {"until_s": self.now_s + LIMIT_S, "backoff_s": 60.0, "tokens": 2.0}
-        draft.record(E.ISOLATION_INTENDED, key=key, node=SERVER, by=POLICY, cause="detector", **limits, **facts)
+        draft.record(ev.IsolationIntended, key=key, node=SERVER, by=POLICY, cause="detector", **limits, **facts)
         draft.act(IsolateNode(key, SERVER, LIMIT_S, weight_share=share, replaces_first=bool(replaces_first)))

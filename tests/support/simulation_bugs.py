@@ -22,7 +22,8 @@ from metrics.observation import Observation
 from state.action import Action
 from state.governor import Governor, GovernorSettings
 from state.governor_inputs import Assessed, Decision, Draft, NodeView, Replied, ServicePart, Stimulus
-from state.machine.event import EventKind, Phase
+from state.machine import event_fields as ev
+from state.machine.event import Phase
 from state.nodes.actions.intents import restore
 from state.nodes.evidence.bad_nodes import BadNodeDetector
 from state.nodes.guards.guards import AllowedActions
@@ -93,7 +94,7 @@ class _ResumingGovernor(Governor):
         """Resume before deciding."""
         if isinstance(stimulus, Assessed) and self.state.phase is Phase.PAUSED:
             draft = Draft(self.state, now_s)
-            draft.record(EventKind.RESUMED, by="nobody")
+            draft.record(ev.Resumed, by="nobody")
             first, decision = draft.finish(), super().step(stimulus, now_s, clock_s)
             return replace(decision, events=first.events + decision.events)
         return super().step(stimulus, now_s, clock_s)

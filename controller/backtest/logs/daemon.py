@@ -83,7 +83,7 @@ class ServiceDaemon(ShadowGovernor):
         super()._note_events(events)
         for event in events:
             if event.kind in (EventKind.ISOLATION_INTENDED, EventKind.RESTORATION_INTENDED):
-                self._schedule.note_action(event.data["node"], event.at_s)
+                self._schedule.note_action(event.node, event.at_s)
 
     def _move_to(self, now_s: float) -> None:
         super()._move_to(float(now_s))

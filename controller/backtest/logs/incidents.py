@@ -269,7 +269,9 @@ def _usual(amounts: Floats, counts: Floats, symptom: Sum) -> Floats:
     cells, size = (part * counts.shape[1] + np.arange(counts.shape[1])).ravel(), PARTS * counts.shape[1]
     sums, sizes = (np.bincount(cells, weights.ravel(), size).reshape(PARTS, -1) for weights in (amounts, counts))
     ranked = np.sort(np.where(sizes > 0.0, sums / np.maximum(sizes, 1), np.inf), axis=0)
-    usual = np.where(np.isfinite(ranked[2]), ranked[1], np.where(np.isfinite(ranked[0]), ranked[0], 0.0))
+    is_known = np.isfinite(ranked)
+    lowest = np.where(is_known[0], ranked[0], 0.0)
+    usual = np.where(is_known[2], ranked[1], lowest)
     return np.asarray(np.minimum(usual, FAILED_USUAL_MAX) if symptom is Sum.FAILED else usual)
 
 
@@ -281,7 +283,9 @@ def _tolerated(counts: Floats, expected: Floats, symptom: Sum, more: float | Non
 
 def _excess(series: _Series, steps: slice) -> Floats:
     """float64[K], by how much each key exceeds its usual amount in these steps."""
-    return np.asarray(series.amounts[steps].sum(axis=0) - series.counts[steps].sum(axis=0) * series.usual)
+    amounts = series.amounts[steps].sum(axis=0)
+    expected = series.counts[steps].sum(axis=0) * series.usual
+    return np.asarray(amounts - expected)
 
 
 def _are_proxies(clients: _Series, steps: slice) -> Bools:

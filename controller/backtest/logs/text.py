@@ -279,8 +279,8 @@ def _actions(periods: Sequence[OutPeriod], since_s: float) -> str:
     """Describe the actions against one fault. The steps after a lower weight depend on the peers' reaction."""
     first = periods[0]
     text = f"IACE would have {_action(first)} after {duration(round(first.from_s - since_s))}"
-    if "weight_share" in first.intent:
-        return f"{text}, to {percent(first.intent['weight_share'])} at first."
+    if (share := first.intent.get("weight_share")) is not None:
+        return f"{text}, to {percent(share)} at first."
     again = [period for before, period in pairwise(periods) if before.until_s < period.from_s]
     if not again:
         return f"{text}."

@@ -459,7 +459,8 @@ class Combination:
 
 def _exceeds(values: Counts | Floats, limits: Counts | Floats | float, *, inclusive: bool) -> Bools:
     """Where the values are above their limits, beyond rounding; no requests exceed nothing."""
-    return np.asarray((values >= limits - ROUNDING if inclusive else values > limits + ROUNDING) & (values > ROUNDING))
+    is_above = values >= limits - ROUNDING if inclusive else values > limits + ROUNDING
+    return is_above & (values > ROUNDING)
 
 
 def _within(window_s: float) -> str:

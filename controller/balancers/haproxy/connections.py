@@ -163,7 +163,8 @@ class ConnectionCounts:
             if not is_timed:
                 counts[np.ix_([Count.ANSWERED, Count.TOOK_MS], columns)] = 0.0
         counts[Count.ERRORS] = closed + risen["econ"] + np.maximum(risen["wredis"], risen["wretr"] / 2.0)
-        counts[Count.ENDED] = np.maximum(started - silent, counts[Count.ERRORS])
+        not_silent = started - silent
+        counts[Count.ENDED] = np.maximum(not_silent, counts[Count.ERRORS])
         counts[Count.GIVEN_UP], counts[Count.WAITING] = silent, 0.0
         return counts
 

@@ -17,11 +17,11 @@ from controller.runtime.data_dir import JOURNAL, run_directory, run_numbers
 from metrics.errors import IaceError
 from state.exit_codes import CheckResult, CheckStatus, PhaseResult
 from state.journal.journal import Journal
-from state.machine.event import EventKind
+from state.machine import event_fields as ev
+from state.machine.event_fields import is_a
 
 NOTE = "findings"
 FORMAT = 1
-_PHASE_ENDS = (EventKind.PHASE_PASSED, EventKind.PHASE_FAILED, EventKind.PHASE_UNDECIDED)
 
 
 class _Failure(NamedTuple):
@@ -122,7 +122,7 @@ class StandingFindings:
 def _results(journal: Journal) -> Iterator[tuple[str, str, str]]:
     """The name, the ending and the wall time of each check that has passed or failed, oldest first."""
     for entry in journal.entries():
-        if entry.event.kind in _PHASE_ENDS:
+        if is_a(entry.event, ev.PhaseEnd):
             for name, ending in entry.event.data.get("checks", {}).items():
                 if ending in (CheckStatus.PASSED, CheckStatus.FAILED):
                     yield name, ending, entry.wall_time
@@ -132,6 +132,6 @@ def _results_of_run(path: Path, plant: str | None) -> list[tuple[str, str, str]]
     """The results in a run's journal; none if it is unreadable, or belongs to another plant."""
     with suppress(IaceError), closing(Journal(path, read_only=True)) as journal:
         start = next(journal.entries(), None)
-        if start is not None and start.event.data.get("plant") == plant:
+        if start is not None and is_a(start.event, ev.Beginning) and start.event.data.get("plant") == plant:
             return list(_results(journal))
     return []

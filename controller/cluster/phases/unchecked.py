@@ -3,7 +3,8 @@
 from controller.cluster.support import unavailable_checks
 from controller.loop.phases.session import NOT_PUBLISHED, Session, unusable_parameters
 from state.exit_codes import NO_RESULT
-from state.machine.event import EventKind
+from state.machine import event_fields as ev
+from state.machine.event_fields import only
 
 _EARLIER = "only the daemon's first start runs this, and it had no result then: stop the daemon, and use `iace run`"
 
@@ -19,7 +20,7 @@ def unchecked(session: Session) -> dict[str, str]:
     A restarted daemon does not repeat its phases. It finds their endings in the journal, but not the reasons.
     """
     record = session.record
-    events = (recorded.event for recorded in record.events if recorded.event.kind is EventKind.PHASE_PASSED)
+    events = only((recorded.event for recorded in record.events), ev.PhasePassed)
     endings = {name: ending for event in events for name, ending in event.data["checks"].items()}
     reasons = {name: _EARLIER for name, ending in endings.items() if ending.startswith(NO_RESULT)}
     reasons |= unavailable(session)

@@ -57,7 +57,9 @@ from controller.views.report.event_text import printable
 from metrics.errors import BadDataError, ConfigInvalidError, IaceError
 from metrics.kpi import KpiStatus, Limit, Side
 from metrics.time_text import duration_s
-from state.machine.event import EventKind
+from state.machine import event_fields as ev
+from state.machine.event import Event, EventKind
+from state.machine.event_fields import is_a
 
 SAMPLES_MAX = 200
 PROPOSALS_MAX = 50
@@ -427,7 +429,7 @@ class Tools:
         try:
             with closing(open_stored(self._bench.data_dir / DAEMON / JOURNAL)) as journal:
                 entries = journal.latest([EventKind.RUN_STARTED, EventKind.RESTARTED, EventKind.CONFIG_RELOADED])
-                hashes = (entry.event.data.get("config_sha256") or entry.event.data.get("sha256") for entry in entries)
+                hashes = (_config_hash(entry.event) for entry in entries)
                 applied = next(filter(None, hashes), None)
         except IaceError:
             return None
@@ -608,6 +610,12 @@ def _differences(before: NamedOutcome, after: NamedOutcome) -> Answer:
 
 def _identity(decision: Mapping[str, Any]) -> tuple[float, str, str]:
     return decision["at_s"], decision["kind"], decision["subject"]
+
+
+def _config_hash(event: Event) -> str | None:
+    if is_a(event, ev.ConfigReloaded):
+        return event.data["sha256"]
+    return event.data.get("config_sha256") if is_a(event, ev.Beginning) else None
 
 
 def _decision(decision: Mapping[str, Any]) -> Answer:

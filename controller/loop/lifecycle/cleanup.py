@@ -22,6 +22,8 @@ from metrics.errors import PlantError, PlantRefusedError
 from state.journal.journal import Journal
 from state.journal.records import DurableState, Trial, is_recent_step
 from state.journal.replay import replay
+from state.machine import event_fields as ev
+from state.machine.event_fields import only
 from state.machine.state_machine import PhaseMachine
 
 RELEASE_COMMAND = "iace release --all"
@@ -122,7 +124,7 @@ def leftovers(data_dir: Path) -> list[Leftover]:
             with closing(Journal(directory / JOURNAL)) as journal:
                 events = [entry.event for entry in journal.entries()]
         state = replay(DurableState(PhaseMachine(daemon=False)), events)
-        started = events[0].data if events else {}
+        started: ev.Start = next((event.data for event in only(events[:1], ev.Beginning)), ev.Start())
         is_isolating = not state.phase.final and any(map(state.is_isolated, state.nodes))
         is_open = state.probes or state.intents or state.unverified_trials or is_isolating
         if not is_open or not started.get("real_time"):  # a virtual plant has ended with its run

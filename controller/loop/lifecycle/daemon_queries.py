@@ -620,10 +620,9 @@ def _count_services(all_services: Sequence[ServiceFields]) -> tuple[ServiceCount
 
 def _is_about(event: Event, service: str, status: DaemonStatus) -> bool:
     """Whether an event concerns a service or one of its servers."""
-    if "service" in event.data:
-        return status.decided.naming.full(event.data["service"]) == service
-    node = event.data.get("node") or event.data.get("subject")
-    return node is not None and status.service_of(str(node)) == service
+    if event.service is not None:
+        return status.decided.naming.full(event.service) == service
+    return bool(event.subject) and status.service_of(event.subject) == service
 
 
 def _proposal_to_do(proposal: ProposalFields) -> str:

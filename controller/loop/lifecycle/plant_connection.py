@@ -5,7 +5,7 @@ runs. All that depends on the kind of system comes from its `SystemKind`.
 """
 
 import math
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field, replace
 from functools import cached_property
 from pathlib import Path
@@ -48,6 +48,7 @@ from metrics.store.sqlite import DiskSpace, SqliteStore
 from state.governor import GovernorSettings
 from state.journal.journal import Journal
 from state.journal.records import DurableState
+from state.machine import event_fields as ev
 from state.status import Status
 
 BODIES_MAX = 3600  # an hour of an embedded plant's transactions
@@ -304,7 +305,7 @@ class PlantConnection:
         if not is_reconnecting:
             self.clear_up(cleanup.leftovers(self.job.data_dir), epoch, "govern")
         cause = self.controller.interrupted if self.controller.has_started else "start"
-        facts = {"reason": "the plant is back" if cause == LOST else cause, "journals_problems": True}
+        facts: ev.Start = {"reason": "the plant is back" if cause == LOST else cause, "journals_problems": True}
         runner = PhaseRunner(self.start(config, info, epoch, facts), self.system, self.follower)
         runner.undo_probes()
         self.console.say(self.system.connected_text(info, epoch, state.phase))
@@ -321,7 +322,7 @@ class PlantConnection:
             self.controller.watch_trial(self.plant, self.plant_clock, self.record.run_id, self.follower.decided)
 
     def start(
-        self, config: Config, info: PlantInfo, epoch: int, facts: Mapping[str, object], *, recovering: bool = False
+        self, config: Config, info: PlantInfo, epoch: int, facts: ev.Start, *, recovering: bool = False
     ) -> Session:
         """Connect the controller to the plant with this fencing epoch; `facts` are journaled with the start.
 
@@ -487,7 +488,7 @@ class PlantConnection:
             self.follower.close(all_requests=all_requests)
 
 
-def start_facts(config: Config, info: PlantInfo, *, dry_run: bool) -> dict[str, object]:
+def start_facts(config: Config, info: PlantInfo, *, dry_run: bool) -> ev.Start:
     """The data with which the journal records the start of governing."""
     return {
         "plant": info.name,

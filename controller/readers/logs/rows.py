@@ -237,7 +237,8 @@ class LineReader:
     def _retry_counts(self, fields: Fields, count: int) -> NDArray[np.int16]:
         """Failed tries that a line only counts: negative if they went to other servers than the one that it names."""
         if "attempts" in fields:
-            return np.asarray(np.minimum(1 - self._retries(fields["attempts"]), 0), np.int16)
+            tries_left = 1 - self._retries(fields["attempts"])
+            return np.minimum(tries_left, 0).astype(np.int16)
         if "retries_elsewhere" in fields:
             return np.asarray(-self._retries(fields["retries_elsewhere"]), np.int16)
         retries = np.zeros(count, np.int16)
@@ -334,7 +335,8 @@ class LineReader:
             holds[Mark.SERVER_LEFT_OUT] = (spans.lengths == 0) & (spans.text.at(spans.starts) == ord("\n"))
         if "received_bytes" in fields and "announced_bytes" in fields:
             received = self._bytes(tries.fields["received_bytes"])
-            holds[Mark.SHORT_BODY] = (received > 0) & (received < self._bytes(fields["announced_bytes"])[tries.line])
+            announced = self._bytes(fields["announced_bytes"])[tries.line]
+            holds[Mark.SHORT_BODY] = (received > 0) & (received < announced)
         if "uploaded_bytes" in fields and "upload_bytes" in fields:
             uploaded, announced = (self._bytes(fields[name])[tries.line] for name in ("uploaded_bytes", "upload_bytes"))
             holds[Mark.SHORT_UPLOAD] = (uploaded > 0) & (uploaded < announced)

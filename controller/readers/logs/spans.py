@@ -295,7 +295,9 @@ def hashes_of(padded: NDArray[np.uint8], keys: Hashes = _KEYS) -> Hashes:
     chunks = padded.view(np.uint64) * _MIXER
     chunks ^= chunks >> np.uint64(29)
     if chunks.shape[1] > _COLUMNS_MAX:
-        return np.asarray(np.einsum("ij,j->i", chunks, keys[: chunks.shape[1]]))
+        chunk_keys = keys[: chunks.shape[1]]
+        sums = np.einsum("ij,j->i", chunks, chunk_keys)
+        return np.asarray(sums)
     hashes = chunks[:, 0] * keys[0]
     for column in range(1, chunks.shape[1]):
         hashes += chunks[:, column] * keys[column]

@@ -19,7 +19,9 @@ from metrics.observation import Servers, Topology, columns_of
 from metrics.store.activity_store import ActivityStore
 from metrics.time_text import date_time
 from state.journal.records import OTHERS, POLICY, Actor
+from state.machine import event_fields as ev
 from state.machine.event import EventKind
+from state.machine.event_fields import is_a
 
 OPERATOR = Actor("operator")  # in place of a person's name
 _STARTS = (EventKind.RUN_STARTED, EventKind.RESTARTED)
@@ -116,7 +118,7 @@ def completed(
     near_s = end_s if decisive is None else decisive.event.at_s
     expected = outcome_in(during, server, near_s)
     before = [past for past in events if past.event.at_s < start_s]
-    starts = [past.event.data for past in events if past.event.at_s <= end_s and past.event.kind in _STARTS]
+    starts = [past.event.data for past in events if past.event.at_s <= end_s and is_a(past.event, ev.Beginning)]
     incident = replace(
         incident,
         server=server,

@@ -24,7 +24,9 @@ from metrics.excuses import Excused
 from metrics.observation import CounterTraits, Counts, Floats, NodeId, PerNode, Servers, Topology
 from state.journal.earlier_releases import with_stages
 from state.journal.records import POLICY, IneffectiveIsolation, NodeRecord, StageRecord
+from state.machine import event_fields as ev
 from state.machine.event import Event
+from state.machine.event_fields import is_a
 
 # Version 3 lacks what chooses the servers, 2 also the stages, and 1 also optional fields of the observations.
 VERSION = 4
@@ -116,9 +118,11 @@ class Incident:
 
 def outcome_in(events: Iterable[Event], server: str, near_s: float | None) -> Outcome:
     """The policy's decision about a server: its isolation nearest to `near_s`, or else when it was found bad."""
-    server_events = [event for event in events if server in (event.data.get("node"), event.data.get("subject"))]
+    server_events = [event for event in events if event.subject == server]
     by_policy = [
-        event for event in server_events if event.data.get("by", POLICY) == POLICY and "approved_by" not in event.data
+        event
+        for event in server_events
+        if event.by in (None, POLICY) and not (is_a(event, ev.IsolationIntended) and "approved_by" in event.data)
     ]
     outcomes = [Outcome(decision_in(event), event.at_s) for event in by_policy]
     decided = [outcome for outcome in outcomes if outcome.decision is not Decision.NONE]

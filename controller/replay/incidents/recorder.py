@@ -99,9 +99,8 @@ class IncidentRecorder:
         isolations = [entry for entry in entries if entry.event.kind is EventKind.ISOLATION_INTENDED]
         confirmations = [entry for entry in entries if entry.event.kind is EventKind.GRAVITY_WELL_CONFIRMED]
         for entry in (*isolations, *confirmations):  # isolations matter most, if there are too many
-            data = entry.event.data
-            index = topology.index.get(data.get("node") or data.get("subject") or "")
-            if index is None or data.get("by", POLICY) != POLICY:
+            index = topology.index.get(entry.event.subject)
+            if index is None or entry.event.by not in (None, POLICY):
                 continue
             service = topology.services[topology.service_of[index]]
             if service not in self._decided and len(self._decided) + len(self._waiting) < WAITING_MAX:

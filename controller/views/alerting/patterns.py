@@ -4,9 +4,10 @@ from collections import defaultdict
 from collections.abc import Callable, Iterable, Sequence
 
 from controller.runtime.clock import utc_offset_s
-from controller.views.report.problem_history import PROBLEM_KINDS
+from controller.views.history.history import History
+from controller.views.history.problems import PROBLEM_KINDS
 from metrics.time_text import DAY_S, HOUR_S
-from state.journal.incidents import IncidentHistory, ServerIncident
+from state.journal.incidents import ServerIncident
 from state.journal.journal import Entry, Journal
 from state.journal.repetitions import Repetition, repetitions_in
 from state.machine.event import EventKind
@@ -27,7 +28,7 @@ class JournalPatterns:
 
     def __init__(self) -> None:
         self.seq = 0
-        self._history = IncidentHistory()
+        self._history = History(keeps_past=False)
         self._changed: set[str] = set()  # the servers with faults that have begun or ended since the latest search
         self._by_service: dict[str, list[Repetition]] = {}
         self._searched_all_s: float | None = None
@@ -41,7 +42,7 @@ class JournalPatterns:
     def add(self, entries: Iterable[Entry]) -> None:
         """Add the next events."""
         for entry in entries:
-            self._changed |= self._history.apply(entry.event)
+            self._changed |= self._history.apply(entry.event).servers
             self.seq = entry.seq
 
     def at(
@@ -50,12 +51,12 @@ class JournalPatterns:
         """The patterns at this plant time."""
         is_outdated = self._searched_all_s is None or abs(now_s - self._searched_all_s) >= HOUR_S
         if is_outdated:
-            self._history.forget_before(now_s - MEMORY_S)
+            self._history.incidents.forget_before(now_s - MEMORY_S)
             self._by_service = {}
             self._searched_all_s = now_s
         if is_outdated or self._changed:
             incidents = defaultdict[str, list[ServerIncident]](list)
-            for incident in self._history.incidents:
+            for incident in self._history.incidents.all:
                 incidents[service_of(incident.server)].append(incident)
             for service in incidents if is_outdated else set(map(service_of, self._changed)):
                 latest = incidents[service][-INCIDENTS_MAX:]

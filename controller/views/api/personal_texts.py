@@ -14,7 +14,9 @@ from controller.views.report.event_text import printable
 from state.exit_codes import ExitCode
 from state.journal.journal import Journal
 from state.journal.records import EXPIRY, OTHERS, POLICY, TRIAL
+from state.machine import event_fields as ev
 from state.machine.event import Event, EventKind
+from state.machine.event_fields import is_a
 from state.nodes.actions.start_pauses import CHECKER
 from state.operator_commands import accepted_findings
 
@@ -82,7 +84,7 @@ class PersonalTexts:
     def learn(self, events: Iterable[Event]) -> None:
         """Learn from the events that record what a person has done."""
         for event in events:
-            if event.kind is EventKind.STOPPED:
+            if is_a(event, ev.Stopped):
                 if event.data["reason"] not in ExitCode.__members__:  # somebody has asked for a handover
                     self._add(self._reasons, event.data["reason"])
             elif event.kind in _KINDS:

@@ -5,16 +5,19 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from enum import StrEnum
 
+from controller.views.history.history import History
+from controller.views.history.isolations import Isolation
 from controller.views.past.events import PastEvent
 from controller.views.past.period import Period
 from controller.views.report.event_text import shown_kind
-from controller.views.report.isolation_history import Isolation, IsolationHistory
 from metrics.errors import BadDataError
-from state.journal.incidents import IncidentHistory, ServerIncident
+from state.journal.incidents import ServerIncident
 from state.journal.journal import restored
 from state.journal.records import DurableState
 from state.journal.replay import apply
+from state.machine import event_fields as ev
 from state.machine.event import Event, EventKind
+from state.machine.event_fields import is_a
 from state.machine.state_machine import PhaseMachine
 
 NEARBY_S = 900.0  # users remember a time roughly; an episode this close is explained if none covers it
@@ -46,7 +49,7 @@ class Decision(StrEnum):
 
 def decision_in(event: Event) -> Decision:
     """The decision that an event about a server records."""
-    if event.kind is E.ISOLATION_INTENDED:
+    if is_a(event, ev.IsolationIntended):
         return Decision.DRAIN if event.data.get("weight_share") is None else Decision.LOWER_WEIGHT
     is_bad = event.kind in (E.GRAVITY_WELL_CONFIRMED, E.ISOLATION_REQUESTED, E.ISOLATION_BLOCKED)
     return Decision.KEPT_IN_SERVICE if is_bad else Decision.NONE
@@ -78,7 +81,7 @@ class Episode:
         """The step that began in `period`, or else held then, or else came next; without any, the first event."""
         keys = {step.key for isolation in self.isolations for step in isolation.steps}
         intents = (past for past in self.events if past.event.kind is E.ISOLATION_INTENDED)
-        steps = [past for past in intents if past.event.data["key"] in keys]
+        steps = [past for past in intents if past.event.key in keys]
         started_steps = [past for past in steps if past.time_for(period) < period.end_s]
         within = [past for past in started_steps if past.time_for(period) >= period.start_s]
         return (within or started_steps[-1:] or steps or self.events)[0]
@@ -113,7 +116,7 @@ def with_state(events: Iterable[PastEvent], *, daemon: bool) -> Iterator[tuple[P
     for past in events:
         follows_gap |= previous_seq not in (None, past.entry.seq - 1)
         previous_seq = past.entry.seq
-        if past.event.kind is E.SNAPSHOT:
+        if is_a(past.event, ev.Snapshot):
             state = restored(past.event.data.get("state", {}), daemon=daemon)
             follows_gap = False
         elif follows_gap:
@@ -133,17 +136,14 @@ def episodes_by_server(
     servers: Collection[str], events: Sequence[PastEvent], *, daemon: bool
 ) -> dict[str, list[Episode]]:
     """The episodes of each of these servers or groups, oldest first; errors as for `with_state`."""
-    services = {past.server: past.event.data["service"] for past in reversed(events) if past.event.data.get("service")}
-    incidents = IncidentHistory()
-    trackers = {
-        server: _Tracker(server, services.get(server, server.rpartition("/")[0]), incidents) for server in servers
-    }
-    history = IsolationHistory()
+    services = {past.server: past.event.service for past in reversed(events) if past.event.service}
+    trackers = {server: _Tracker(server, services.get(server, server.rpartition("/")[0])) for server in servers}
+    history = History()
     dry_run = False
     for past, state in with_state(events, daemon=daemon):
         history.apply(past.event)
-        incidents.apply(past.event)
-        dry_run = bool(past.event.data.get("dry_run", dry_run))
+        if is_a(past.event, ev.Beginning):
+            dry_run = past.event.data.get("dry_run", dry_run)
         if past.server in trackers:
             trackers[past.server].add(past, state, history, dry_run=dry_run)
         elif not past.server and (past.event.kind in _SHARED or past.event.kind is E.SNAPSHOT):
@@ -165,17 +165,16 @@ class _Tracker:
 
     server: str
     service: str
-    incidents: IncidentHistory
     episodes: list[Episode] = field(default_factory=list)
     _conditions: dict[EventKind, PastEvent] = field(default_factory=dict)  # by the kind of event that ends them
 
-    def add(self, past: PastEvent, state: DurableState, history: IsolationHistory, *, dry_run: bool) -> None:
+    def add(self, past: PastEvent, state: DurableState, history: History, *, dry_run: bool) -> None:
         """Add the next event that may concern the server; `state` and `history` already include it."""
         server = self.server
         episodes = self.episodes
         kind = past.event.kind
-        isolation = history.current(server)
-        is_shared = kind in _SHARED and not past.server and past.event.data.get("service", "") in ("", self.service)
+        isolation = history.isolations.current(server)
+        is_shared = kind in _SHARED and not past.server and past.event.service in (None, "", self.service)
         is_open = bool(episodes) and episodes[-1].end is None
         is_affected = server in state.wells or server in state.requests or isolation is not None
         if is_affected and not is_open:  # also at a snapshot, before which the events were dropped
@@ -186,7 +185,7 @@ class _Tracker:
         elif (past.server == server and episodes and kind not in ROUTINE) or (is_shared and is_open):
             episodes[-1].events.append(past)
         if is_affected and episodes[-1].incident is None:
-            episodes[-1].incident = self.incidents.current(server)
+            episodes[-1].incident = history.incidents.current(server)
         if isolation is not None and isolation not in episodes[-1].isolations:
             episodes[-1].isolations.append(isolation)
         if is_shared or past.server == server:

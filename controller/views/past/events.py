@@ -10,7 +10,9 @@ from controller.views.report.plant_calendar import PlantCalendar
 from metrics.errors import BadDataError
 from metrics.time_text import iso_time, unix_time
 from state.journal.journal import Entry, Journal
+from state.machine import event_fields as ev
 from state.machine.event import Event
+from state.machine.event_fields import is_a
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,18 +63,25 @@ def dated_events(entries: Iterable[Entry]) -> Iterator[PastEvent]:
     calendar = PlantCalendar()
     server_of_action: dict[str, str] = {}  # the result of an action has only its key
     for entry in entries:
-        event, data = entry.event, entry.event.data
+        event = entry.event
         calendar.add(event, entry.wall_time)
         unix_s = calendar.written_s(event, entry.wall_time)
         if unix_s is None:
             with suppress(ValueError):  # the time is not part of the hash, so it may have been changed
                 unix_s = unix_time(entry.wall_time)
-        command = data["asked"] if isinstance(data.get("asked"), dict) else {}
-        server = str(data.get("node") or data.get("subject") or data.get("zone") or command.get("node") or "")
-        if key := data.get("key"):
-            server = server or server_of_action.get(key, "")
-            server_of_action[key] = server
+        server = _named_subject(event)
+        if event.key:
+            server = server or server_of_action.get(event.key, "")
+            server_of_action[event.key] = server
         yield PastEvent(entry, unix_s, server, calendar)
+
+
+def _named_subject(event: Event) -> str:
+    if is_a(event, ev.Command) and isinstance(asked := event.data.get("asked"), dict):
+        return str(asked.get("node") or "")
+    if is_a(event, ev.ZoneShiftStarted) or is_a(event, ev.ZoneShiftEnded):
+        return event.data["zone"]
+    return event.subject
 
 
 def full_name(name: str, servers: Collection[str]) -> str:

@@ -1,6 +1,7 @@
 """Explains what IACE did with a server at a past time, as a JSON document and as text."""
 
 from collections.abc import Iterator, Mapping, Sequence
+from typing import cast
 
 from controller.views.past.documents import EventFields, Explanation, SavedIncident
 from controller.views.past.episodes import Decision, Episode, closest, decision_in
@@ -12,7 +13,9 @@ from metrics.findings import Finding, Measured
 from metrics.number_text import percent, quantity
 from metrics.time_text import duration, iso_time
 from state.journal.records import POLICY
+from state.machine import event_fields as ev
 from state.machine.event import EventKind
+from state.machine.event_fields import is_a
 
 OTHERS_SHOWN = 5  # further episodes, the nearest ones
 EVENTS_SHOWN = 30  # in each section of the text
@@ -60,15 +63,16 @@ def _absence(started: Sequence[PastEvent], events: Sequence[PastEvent]) -> Event
 def _with_episode(document: Explanation, episode: Episode, period: Period) -> Explanation:
     decisive = episode.decisive(period)
     refusals, end = episode.refusals(decisive), episode.end
-    seq, data = decisive.entry.seq, decisive.event.data
+    seq = decisive.entry.seq
+    event = decisive.event
     listed = {seq, *(past.entry.seq for past in refusals)}
     rest = [past for past in episode.events if past.entry.seq not in listed]
     return {
         **document,
         "decision": decision_in(decisive.event).value,  # none for a snapshot, before which the events were dropped
         "event": decisive.to_json(),
-        "by": data.get("by", POLICY),
-        "finding": data.get("finding"),
+        "by": event.by or POLICY,
+        "finding": event.data.get("finding") if is_a(event, ev.Evidence) else None,
         "dry_run": episode.dry_run,
         "safe_mode": episode.safe_mode,
         "before": [past.to_json() for past in rest if past.entry.seq < seq],
@@ -106,10 +110,10 @@ def as_text(document: Explanation) -> str:
 
 def _outputs(events: Sequence[EventFields]) -> Iterator[str]:
     for event in events:
-        data = event["data"]
+        data = cast("ev.RepairProgramEnded", event["data"])
         if event["kind"] == EventKind.REPAIR_PROGRAM_ENDED and data.keys() & {"output", "output_file"}:
             yield printable(f"{data['purpose']}, step {data['step']}: {data.get('output_file', '')}")
-            yield from (f"  {visible(line)}" for line in data.get("output", "").splitlines())
+            yield from (f"  {visible(line)}" for line in (data.get("output") or "").splitlines())
 
 
 def saved_text(saved: SavedIncident) -> str:
@@ -152,7 +156,7 @@ def _headline(document: Explanation) -> Iterator[str]:
 
 
 def _why(document: Explanation, event: EventFields) -> Iterator[str]:
-    data = event["data"]
+    data = cast("ev.IsolationIntended", event["data"])  # a confirmation has some of its fields
     if document["decision"] == Decision.NONE:
         return
     yield printable(str(data.get("reason") or event["text"]))

@@ -5,7 +5,8 @@ from collections.abc import Iterable, Iterator, Mapping
 from controller.views.past.events import PastEvent
 from controller.views.report.event_text import failed_program_text, named
 from state.journal.repair_records import FailedProgram, Purpose, note_program_result
-from state.machine.event import EventKind
+from state.machine import event_fields as ev
+from state.machine.event_fields import is_a
 
 HELPED = "its repair helped"
 NOT_HELPED = "its repair did not help"
@@ -17,7 +18,7 @@ def failed_programs(events: Iterable[PastEvent]) -> list[FailedProgram]:
     """The programs that have failed and have not worked since, at the end of a whole journal."""
     failed: dict[str, FailedProgram] = {}
     for past in events:
-        if past.event.kind is EventKind.SNAPSHOT:  # the events before it may have been deleted
+        if is_a(past.event, ev.Snapshot):  # the events before it may have been deleted
             stored = past.event.data.get("state", {}).get("failed_programs", {})
             failed = {key: FailedProgram(**fields) for key, fields in stored.items()}
         note_program_result(failed, past.event)
@@ -28,11 +29,11 @@ def repair_outcome(events: Iterable[PastEvent]) -> str:
     """The result of the last repair among the events of one server; "" if no program has run."""
     outcome = ""
     for past in events:
-        data = past.event.data
-        if past.event.kind is EventKind.REPAIR_PROGRAM_ENDED and data["purpose"] == Purpose.REPAIR:
-            outcome = PROGRAM_FAILED if data.get("problem") else NO_VERDICT
-        elif past.event.kind is EventKind.REPAIR_JUDGED and (data["has_fault"] or not data["helped"]):
-            outcome = HELPED if data["helped"] else NOT_HELPED
+        event = past.event
+        if is_a(event, ev.RepairProgramEnded) and event.data["purpose"] == Purpose.REPAIR:
+            outcome = PROGRAM_FAILED if event.data.get("problem") else NO_VERDICT
+        elif is_a(event, ev.RepairJudged) and (event.data["has_fault"] or not event.data["helped"]):
+            outcome = HELPED if event.data["helped"] else NOT_HELPED
     return outcome
 
 

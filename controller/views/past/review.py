@@ -8,20 +8,24 @@ from itertools import pairwise
 from typing import NamedTuple
 
 from controller.runtime.clock import utc_offset_s
+from controller.views.history.history import History
+from controller.views.history.isolations import Isolation
+from controller.views.history.problems import PROBLEM_KINDS, ReportedProblem
+from controller.views.history.trials import Trials
 from controller.views.past.counter_sums import service_of_server
 from controller.views.past.disturbances import BadTime, bad_times, failing_times
 from controller.views.past.episodes import ROUTINE, Episode, episodes_by_server
 from controller.views.past.events import PastEvent
 from controller.views.past.repairs import failed_programs
 from controller.views.past.service_counts import Course, Instant, StoredCounts
-from controller.views.report.isolation_history import Isolation
 from controller.views.report.page import Span
 from controller.views.report.plant_calendar import PlantCalendar
-from controller.views.report.problem_history import PROBLEM_KINDS, ReportedProblem, problems_in
-from state.journal.incidents import RELAPSE_S
+from state.journal.incidents import RELAPSE_S, is_about_group
 from state.journal.repair_records import FailedProgram
 from state.journal.repetitions import Occurrence, Symptom, find_repetitions, repetitions_in
+from state.machine import event_fields as ev
 from state.machine.event import EventKind
+from state.machine.event_fields import is_a, only
 from state.problems.problem import SubjectKind
 from state.problems.service_conditions import APPROVAL, CONTAINED, REDUCED
 
@@ -157,6 +161,11 @@ class Review:
     repetitions: Sequence[Repeated] = ()
     problems: Sequence[ReportedProblem] = ()
 
+    @property
+    def trials(self) -> Trials:
+        """The trials of parameters that have begun in the period."""
+        return History.of(past.event for past in self.other_events).trials
+
     def instant(self, plant_s: float | None) -> Instant:
         """The time of an event of the history; for None, which has not happened, the end of the records."""
         return self.recorded_until if plant_s is None else self.instants.get(plant_s, self.start)
@@ -190,7 +199,8 @@ def review_of(
     Raises:
         BadDataError: the events do not fit together.
     """
-    problems = problems_in(past.event for past in events)
+    history = History.of(past.event for past in events if not past.server)
+    problems = history.problems.all
     events = [
         past for past in events if past.event.kind not in PROBLEM_KINDS
     ]  # they also come while nothing is measured
@@ -204,7 +214,7 @@ def review_of(
     groups = {past.server for past in events if _is_about_group(past)}
     episodes = episodes_by_server({past.server for past in events} - {""}, events, daemon=daemon)
     incidents = list(_incidents({name: episodes[name] for name in episodes.keys() - groups}, events))
-    service_names = (past.event.data.get("service") or "" for past in events)
+    service_names = (past.event.service or "" for past in events)
     services = {*filter(None, service_names), *(incident.service for incident in incidents), *courses}
     disturbances = [_of_group(group, episode, services) for group in sorted(groups) for episode in episodes[group]]
     reported = list(_of_problems(problems, counts))
@@ -255,7 +265,7 @@ def review_of(
             for past in events
             if past.event.kind not in UNLISTED
             and past.entry.seq not in listed
-            and is_shown(past.event.data.get("service") or service_of_server(past.server), instant_of(past))
+            and is_shown(past.event.service or service_of_server(past.server), instant_of(past))
         ],
         instants={past.event.at_s: instant_of(past) for past in reversed(events)},
         failed_programs=[program for program in failed_programs(events) if is_shown(program.service, end)],
@@ -296,10 +306,10 @@ def _repetitions(
 
 def _is_about_group(past: PastEvent) -> bool:
     """Whether the subject of an event is a group or a zone, and not a server."""
-    data = past.event.data
-    if past.event.kind is E.GRAVITY_WELL_CONFIRMED:
-        return "finding" not in data and not data.get("components")
-    return past.event.kind is E.ZONE_SHIFT_STARTED or (past.event.kind is E.ISOLATION_REQUESTED and "servers" in data)
+    event = past.event
+    if is_a(event, ev.GravityWellConfirmed):
+        return is_about_group(event.data)
+    return event.kind is E.ZONE_SHIFT_STARTED or (is_a(event, ev.IsolationRequested) and "servers" in event.data)
 
 
 def _incidents(episodes: Mapping[str, Sequence[Episode]], events: Sequence[PastEvent]) -> Iterator[Incident]:
@@ -308,7 +318,7 @@ def _incidents(episodes: Mapping[str, Sequence[Episode]], events: Sequence[PastE
     for past in events:
         by_server[past.server].append(past)
     for server, episodes_of_server in episodes.items():
-        service_names = (past.event.data.get("service") for past in by_server[server])
+        service_names = (past.event.service for past in by_server[server])
         service = next(filter(None, service_names), service_of_server(server))
         incidents: list[Incident] = []
         for episode in episodes_of_server:
@@ -341,7 +351,7 @@ def _of_group(group: str, episode: Episode, services: Collection[str]) -> Distur
     """The disturbance of a bad group, which belongs to the service that its name starts with."""
     service = max((name for name in services if group.startswith(name)), key=len, default=None)
     first = episode.events[0]
-    reason = first.event.data.get("reason")
+    reason = first.event.reason
     evidence = f"{group}: {reason}" if reason else first.calendar.sentence(first.event)
     end = None if episode.end is None else instant_of(episode.end)
     until_s = math.inf if end is None else end.unix_s + LEAD_S
@@ -387,7 +397,11 @@ def _mark_unreported(
     disturbances: Iterable[Disturbance], problems: Sequence[ReportedProblem], events: Sequence[PastEvent]
 ) -> None:
     """Mark the disturbances during which a daemon that journals its problems has reported none of these."""
-    starts = (instant_of(past) for past in events if past.event.data.get("journals_problems"))
+    starts = (
+        instant_of(past)
+        for past in events
+        if is_a(past.event, ev.Beginning) and past.event.data.get("journals_problems")
+    )
     journaled_from = min(starts, default=None)
     for disturbance in disturbances:
         if journaled_from is not None and disturbance.start >= journaled_from:
@@ -434,8 +448,12 @@ def _explains(incident: Incident, from_s: float, until_s: float, margin_s: float
     for episode in incident.episodes:
         if any(isolation.helped is False for isolation in episode.isolations):
             return False
-        verified = (past for past in episode.events if past.event.kind is E.ISOLATION_VERIFIED)
-        over = next((past for past in verified if "weight_share" not in past.event.data), episode.end)
+        drains = (
+            past
+            for past in episode.events
+            if is_a(past.event, ev.IsolationVerified) and "weight_share" not in past.event.data
+        )
+        over = next(drains, episode.end)
         over_s = math.inf if over is None else instant_of(over).unix_s
         was_found_bad = any(past.event.kind is E.GRAVITY_WELL_CONFIRMED for past in episode.events)
         if was_found_bad and instant_of(episode.events[0]).unix_s - margin_s <= until_s <= over_s + margin_s:
@@ -473,7 +491,8 @@ def _latest_end_s(disturbance: Disturbance) -> float:
 def _had_dry_run(events: Sequence[PastEvent], start: Instant) -> bool:
     starts = [past for past in events if past.event.kind in (E.RUN_STARTED, E.RESTARTED)]
     earlier = [past for past in starts if instant_of(past).unix_s < start.unix_s]
-    return any(past.event.data.get("dry_run") for past in starts[max(len(earlier) - 1, 0) :])
+    in_force = (past.event for past in starts[max(len(earlier) - 1, 0) :])
+    return any(event.data.get("dry_run") for event in only(in_force, ev.Beginning))
 
 
 def _gaps(

@@ -11,7 +11,6 @@ from controller.views.past.review import Disturbance, Incident, Review, instant_
 from controller.views.past.service_counts import Course, StoredCounts
 from controller.views.report.page import CHART_PX, LABELS_PX, PLOT_PX, Chart, Span, Timeline, timeline_of
 from controller.views.report.terms import PARAMETER_SYMBOLS
-from controller.views.report.timeline import notations_in
 from metrics.kpi import EVERY_KPI, KPI_LABELS
 from metrics.notation import PLAIN, Notation
 from metrics.number_text import percent, quantity
@@ -50,7 +49,7 @@ def kpi_timeline(review: Review, counts: StoredCounts) -> Timeline | None:
     """The judged KPIs and the changed parameters over plant time, above the isolations; None if none is stored."""
     span = (0.0 if review.is_simulated else review.start.plant_s, review.recorded_until.plant_s)
     charts = []
-    notations = notations_in(past.event for past in review.other_events)
+    notations = review.trials.notations
     for series, samples in counts.curves(*span, PLOT_PX // 2).items():
         kind, _, name = series.partition(".")
         values = [sample.value for sample in samples]
@@ -84,7 +83,7 @@ def _bad_spans(review: Review, incident: Incident) -> list[Span]:
     """The times from each finding to the drain that followed, or to the server's recovery."""
     spans = []
     for episode in incident.episodes:
-        if not any(past.event.data.get("subject") == incident.server for past in episode.events):
+        if not any(past.event.subject == incident.server and not past.event.node for past in episode.events):
             continue  # an operator has isolated it
         verified_s = (step.verified_at_s for isolation in episode.isolations for step in isolation.steps)
         end = review.recorded_until if episode.end is None else instant_of(episode.end)

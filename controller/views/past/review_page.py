@@ -7,6 +7,7 @@ import numpy as np
 
 from controller.runtime.system_names import PROGRAM
 from controller.views.answers.service_report import TotalsFields
+from controller.views.history.problems import problems_text
 from controller.views.past.events import PastEvent
 from controller.views.past.explanation import finding_rows
 from controller.views.past.repairs import repair_outcome, repair_sentences
@@ -15,15 +16,15 @@ from controller.views.past.review_charts import kpi_timeline, milliseconds, serv
 from controller.views.past.service_counts import Course, Instant, Served, StoredCounts
 from controller.views.report.event_text import TRIALS, by_hand, changes, named, texts, times, vocabulary
 from controller.views.report.page import Rows, Timeline, rendered
-from controller.views.report.problem_history import problems_text
 from controller.views.report.request_totals import spared_range, totals_fields, totals_notes, totals_rows
-from controller.views.report.timeline import timeline
 from metrics.findings import Finding
 from metrics.fleet.detector.signals import ERRORS
 from metrics.number_text import counted, percent
 from metrics.time_text import date_time, duration
-from state.journal.records import POLICY, UNDO
+from state.journal.records import POLICY
+from state.machine import event_fields as ev
 from state.machine.event import EventKind
+from state.machine.event_fields import is_a
 
 DETAILS_MAX = 200  # sections; the table lists all incidents
 SERVICES_DRAWN = 30
@@ -155,9 +156,9 @@ def _headline_of_program(review: Review) -> str:
 
 def _searches(review: Review) -> Iterator[str]:
     """For each group of parameters, whether its latest trial is still open, and its receipt."""
-    history = timeline(past.event for past in review.other_events)
-    for trial in {frozenset(trial.before): trial for trial in history.trials}.values():
-        change = changes(trial.before, trial.after, PROGRAM, history.notations) or "the earlier values"
+    trials = review.trials
+    for trial in {frozenset(trial.before): trial for trial in trials.all}.values():
+        change = changes(trial.before, trial.after, PROGRAM, trials.notations) or "the earlier values"
         outcome = "is still open" if trial.outcome == "open" else f"has ended: {trial.rollback_reason or trial.result}"
         yield f"Trial {trial.trial}, with {change}, {outcome}."
 
@@ -168,13 +169,12 @@ def _trial_events(review: Review) -> list[PastEvent]:
 
 def _healing(review: Review) -> Iterator[str]:
     """How many changes of the parameters IACE has tried and kept. Restoring the owner's values is no such change."""
-    events = [past.event for past in _trial_events(review)]
-    starts = (event.data for event in events if event.kind is EventKind.TRIAL_STARTED)
-    if tried := {data["trial"] for data in starts if data["direction"] != UNDO}:
-        kept = sum(event.kind is EventKind.TRIAL_KEPT and event.data["trial"] in tried for event in events)
+    trials = review.trials
+    if tried := trials.tried:
+        kept = sum(trial.outcome == "kept" for trial in tried)
         changes = counted(len(tried), "change")
         yield f"To heal the system, IACE tried {changes} of its parameters, and kept {kept or 'none'}."
-    if any(event.kind is EventKind.HEALING_UNDONE for event in events):
+    if trials.was_undone:
         yield "It did worse than before, so IACE decided to restore your values."
 
 
@@ -371,16 +371,17 @@ def _reaction(review: Review, disturbance: Disturbance) -> str:
 def _first_finding(incident: Incident) -> tuple[PastEvent, Finding | None]:
     """The first event of an incident, with its finding unless an operator has caused it."""
     first = incident.episodes[0].events[0]
-    data = first.event.data
-    has_finding = data.get("finding") is not None and data.get("by", POLICY) == POLICY
-    return first, Finding.from_json(data["finding"]) if has_finding else None
+    event = first.event
+    if is_a(event, ev.Evidence) and "finding" in event.data and event.by in (None, POLICY):
+        return first, Finding.from_json(event.data["finding"])
+    return first, None
 
 
 def _evidence(incident: Incident) -> tuple[list[str], Mapping[str, str]]:
     """The sentence about its first finding, and the figures of that by name."""
     first, finding = _first_finding(incident)
     text = [first.calendar.sentence(first.event)]
-    if finding is None or finding.test is None:
+    if finding is None or finding.test is None or not is_a(first.event, ev.Evidence):
         return text, {}
     rows = finding_rows(finding, incident.server, first.event.data.get("components") or {})
     if finding.text and finding.own is not None and finding.own.total is None:  # the sentence has them with units
@@ -413,7 +414,7 @@ def _windows(review: Review, incident: Incident) -> list[Window]:
     returned = end if first_isolation is None else min(end, review.instant(first_isolation.ended_at_s))
     # The server may have been in service again for most of the incident, which says nothing about its isolation.
     rest = [Window("the rest of the incident", returned, end)] if end.unix_s > returned.unix_s + 1.0 else []
-    if finding is None and first.event.data.get("by", POLICY) != POLICY and acted is not None:
+    if finding is None and first.event.by not in (None, POLICY) and acted is not None:
         return [
             Window("before the isolation", acted.plus(-AROUND_S), acted),
             Window("while it was out", acted, returned),
@@ -438,8 +439,10 @@ def _windows(review: Review, incident: Incident) -> list[Window]:
 def _contradictions(counts: StoredCounts, incident: Incident) -> Iterator[str]:
     """Say where the journal calls an isolation a success, while the stored counts show as many failures as before."""
     for past in incident.events:
+        if not is_a(past.event, ev.IsolationJudged):
+            continue
         data = past.event.data
-        if past.event.kind is not EventKind.ISOLATION_JUDGED or not data["helped"] or data["signal"] != ERRORS:
+        if not data["helped"] or data["signal"] != ERRORS:
             continue
         verdict_time = instant_of(past)
         served = counts.served(incident.service, verdict_time.plus(-JUDGED_S), verdict_time)
@@ -517,7 +520,7 @@ def _event_rows(events: Sequence[PastEvent]) -> Rows:
     """A row for each event, and one for a repeated refusal; of too many, the first and last ones."""
     repetitions: dict[object, list[PastEvent]] = {}
     for past in events:
-        guard = past.event.data.get("guard")
+        guard = past.event.data["guard"] if is_a(past.event, ev.Refused) else None
         key = (past.event.kind, past.server, guard) if past.event.kind in _REFUSALS else past.entry.seq
         repetitions.setdefault(key, []).append(past)
     rows = []

@@ -9,11 +9,13 @@ from collections.abc import Collection, Iterator, Mapping
 from itertools import chain, islice
 from typing import Any
 
+from controller.views.history.problems import PROBLEM_KINDS
 from controller.views.past.events import PastEvent, dated_events
-from controller.views.report.problem_history import PROBLEM_KINDS
 from metrics.time_text import HOUR_S
 from state.journal.journal import Entry, Journal
+from state.machine import event_fields as ev
 from state.machine.event import EventKind
+from state.machine.event_fields import only
 
 # The frequent kinds that say nothing about any server but their own.
 _SKIPPED_PREFIXES = (
@@ -41,7 +43,9 @@ def events_since(journal: Journal, plant_s: float) -> list[PastEvent]:
     if snapshot is None or snapshot.seq == journal.first_seq:
         return list(dated_events(journal.entries()))
     first = next(journal.entries())
-    names = {name for entry in (first, snapshot) for name in _affected(entry.event.data.get("state", {}))}
+    names = {
+        name for event in only((first.event, snapshot.event), ev.Snapshot) for name in _affected(event.data["state"])
+    }
     return _selected(journal, names, snapshot.seq, _SKIPPED)
 
 
@@ -86,5 +90,5 @@ def _may_concern(
         return key is None or key[1] in keys
 
     for entry in journal.search(numbers, (set(EventKind) - skipped) | _ANSWERS, marks, is_wanted):
-        keys.add(str(entry.event.data.get("key")).encode(errors="replace"))
+        keys.add(entry.event.key.encode(errors="replace"))
         yield entry

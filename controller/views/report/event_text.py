@@ -12,20 +12,22 @@ from typing import TYPE_CHECKING, Any
 
 from controller.runtime.suggestions import joined
 from controller.runtime.system_names import PROGRAM
-from controller.views.report.former_answers import former_refusal
 from metrics.figures import BlindSpot, symptom_of
 from metrics.kpi import ERROR_RATIO, KPI_LABELS, REPORTED_ERRORS, SLOW_RATIO, SLOW_TIME, Kpi
 from metrics.notation import PLAIN, Notations, from_json
 from metrics.number_text import counted, moment, percent, quantity, response_time_text
 from metrics.time_text import date_time, duration
+from state.journal.earlier_releases import former_refusal
 from state.journal.moves import GONE, cause_of
 from state.journal.records import EXPIRY, POLICY
+from state.machine import event_fields as ev
 from state.machine.event import Event, EventKind, Phase
+from state.machine.event_fields import is_a
 from state.machine.return_causes import ReturnCause
 
 if TYPE_CHECKING:
     from controller.views.answers.services import ServiceFields
-    from controller.views.report.blocked import Blocked
+    from controller.views.history.blocked import Blocked
     from state.action import Refusal
     from state.journal.repair_records import FailedProgram
 
@@ -177,26 +179,33 @@ def sentence(
     """
     alternatives = vocabulary(system).sentences.get(event.kind.value) or texts()["sentences"][event.kind.value]
     if isinstance(alternatives, dict):
-        alternatives = alternatives.get(event.data.get("phase"), ())
+        alternatives = alternatives.get(event.data.get("phase") if is_a(event, ev.PhaseEnd) else None, ())
     # The words for actions are the journal's, but a server stays a server.
     terms = terms or replace(vocabulary(), node=vocabulary(system or "fleet").node)
     for text in [alternatives] if isinstance(alternatives, str) else alternatives:
         with suppress(KeyError, TypeError, ValueError):  # a journal of another version may lack the data
-            return str(text.format_map(_Fields({**event.data, "system": system}, format_time, terms)))
+            return str(text.format_map(_Placeholders(event, system, format_time, terms)))
     return event.kind.value.replace("_", " ").lower()
 
 
-class _Fields(dict[str, Any]):
-    """The data of an event, and what is computed from it."""
+class _Placeholders(dict[str, Any]):
+    """What a sentence may name: the fields of its event, the words of its system, and what is computed from these."""
 
-    def __init__(self, data: Json, format_time: Callable[[float], str], terms: Vocabulary) -> None:
-        super().__init__(data, **terms.words, terms=terms)
+    def __init__(self, event: Event, system: str, format_time: Callable[[float], str], terms: Vocabulary) -> None:
+        super().__init__(event.stored, **terms.words)
+        self._event = event
+        self._system = system
         self._format_time = format_time
+        self._terms = terms
 
-    def __missing__(self, name: str) -> str:
-        """A field of `_COMPUTED`, or `until_time` and `from_time` for display."""
+    def __missing__(self, name: str) -> object:
+        """A text of `_COMPUTED`, one that depends on the system, or `until_time` and `from_time` for display."""
         if name in _COMPUTED:
-            return _COMPUTED[name](self)
+            return _COMPUTED[name](self._event.data)
+        if name in _OF_ANY_EVENT:
+            return _OF_ANY_EVENT[name](self._event)
+        if (text := self._in_system_terms(name)) is not None:
+            return text
         if name == "until":  # a pause may have no end
             return f" until {self['until_time']}" if "until_s" in self else ""
         end, _, is_time = name.partition("_")
@@ -205,6 +214,19 @@ class _Fields(dict[str, Any]):
         # A time set by an operator is of the wall clock; an older journal has only the plant time.
         clock_s = self.get(f"{end}_clock_s")
         return self._format_time(self[f"{end}_s"]) if clock_s is None else date_time(clock_s)
+
+    def _in_system_terms(self, name: str) -> str | None:
+        event = self._event
+        if name == "changed_parameters" and is_a(event, ev.TrialStep):
+            return changes(event.data["from"], event.data["to"], self._system, _notations(event.data))
+        if name == "measured_text" and is_a(event, ev.TrialKept):
+            return _measured_text(event.data, self._system)
+        if name == "guard_reason" and is_a(event, ev.Refused):
+            data = event.data
+            return because(data["guard"], data["observed"], data["limit"], data.get("servers", 0), self._terms)
+        if name == "plain_guard_reason" and is_a(event, ev.RepairAbandoned):
+            return plain_reason(_needed(event.data.get("guard")), self._terms)
+        return None
 
 
 def named(nodes: Sequence[str], total: int | None = None) -> str:
@@ -245,7 +267,7 @@ def shown_kind(event: Event) -> EventKind:
     """The kind by which views select an event. An action that has failed is a failure, even if it is tried again."""
     if event.is_echo:
         return EventKind.ACTION_ABANDONED  # no view selects this kind, so each shows the failure once
-    has_failed = event.kind is EventKind.ACTION_ABANDONED and event.data.get("failed")
+    has_failed = is_a(event, ev.ActionAbandoned) and event.data.get("failed")
     return EventKind.ISOLATION_FAILED if has_failed else event.kind
 
 
@@ -254,14 +276,14 @@ def journaled_verdict(event: Event) -> tuple[bool | None, str] | None:
 
     An undo for an overload stands in for the verdict of an isolation that has none yet.
     """
-    if event.kind is EventKind.ISOLATION_JUDGED:
+    if is_a(event, ev.IsolationJudged):
         return event.data["helped"], benefit(event.data)
-    if event.kind is EventKind.RESTORATION_INTENDED and cause_of(event) == ReturnCause.OVERLOAD:
+    if is_a(event, ev.RestorationIntended) and cause_of(event) == ReturnCause.OVERLOAD:
         return False, f"made users fare worse ({harm(event.data)})"
     return None
 
 
-def benefit(data: Mapping[str, Any]) -> str:
+def benefit(data: ev.IsolationJudged) -> str:
     """Whether an isolation has helped, with the figures of the whole fleet, from the data of ISOLATION_JUDGED."""
     if "commits_after" in data:
         return _benefit_for_cluster(data)
@@ -278,7 +300,7 @@ def benefit(data: Mapping[str, Any]) -> str:
     return _benefit_by_shares(data)
 
 
-def _benefit_by_shares(data: Mapping[str, Any]) -> str:
+def _benefit_by_shares(data: ev.IsolationJudged) -> str:
     """Whether an isolation has helped, with the service's shares of bad requests before it and after it."""
     share_before, share_after = percent(data["before"]), percent(data["after"])
     # The window may begin before the fault. Events of earlier releases do not name it.
@@ -294,11 +316,11 @@ def _benefit_by_shares(data: Mapping[str, Any]) -> str:
         return f"has improved the servers' figures ({figures}), but IACE cannot tell whether users gained"
     if not data["helped"] and data["after"] < _UNCHANGED * data["before"]:
         figures = f"{data['signal']}: servers that were healthy have become worse"
-    moved = f": {errors_moved(data['node'], data['moved_to'])}" if "moved_to" in data else ""
+    moved = f": {errors_moved(data['node'], peer)}" if (peer := data.get("moved_to")) else ""
     return f"{'helped' if data['helped'] else 'did not help'} ({figures}){moved}"
 
 
-def _benefit_for_cluster(data: Mapping[str, Any]) -> str:
+def _benefit_for_cluster(data: ev.IsolationJudged) -> str:
     """Whether the isolation of a QECS node has helped, with the figures that show it."""
     has_lost_more = data["after"] > data["before"]
     if "kpi" in data:
@@ -314,9 +336,9 @@ def _benefit_for_cluster(data: Mapping[str, Any]) -> str:
     return f"{verdict} ({figures})"
 
 
-def harm(data: Mapping[str, Any]) -> str:
+def harm(data: ev.ReturnFigures) -> str:
     """What an isolation did to the users of the other servers, from the data of the restoration that undid it."""
-    before, after = (f"{1000.0 * data[name]:,.0f} ms" for name in ("harm_before_s", "harm_after_s"))
+    before, after = (f"{1000.0 * harm_s:,.0f} ms" for harm_s in (data["harm_before_s"], data["harm_after_s"]))
     return f"requests at the other servers took {after} instead of {before}, counting a failed one as 10 s"
 
 
@@ -381,7 +403,7 @@ def reduced(weight_share: float) -> str:
     return f"gets {percent(weight_share)} of its requests"
 
 
-def lack_of_room(step: Mapping[str, Any]) -> str:
+def lack_of_room(step: ev.LowerWeight) -> str:
     """Why a server keeps the share of this step, if the room of its peers has limited it."""
     if (rate := step.get("added_rate")) is None:
         return "the load of the other servers is unknown, so they get only a little more"
@@ -433,25 +455,32 @@ def visible(text: str) -> str:
     return "".join(character if character.isprintable() else " " for character in text)
 
 
-def _reason_text(data: Json) -> str:
+def _needed[T](value: T | None) -> T:
+    """A value without which the next sentence of an event applies."""
+    if value is None:
+        raise KeyError
+    return value
+
+
+def _reason_text(event: Event) -> str:
     """The reason of an event, as the end of its sentence."""
-    reason = data.get("reason")
+    reason = event.reason
     return f": {texts()['stored_reasons'].get(str(reason), reason)}" if reason else ""
 
 
-def _check_results(data: Json) -> str:
+def _check_results(data: ev.PhaseEnd) -> str:
     """The checks of a phase that have not passed, or the number of all."""
     not_passed = [f"{name} {status}" for name, status in data["checks"].items() if status != "passed"]
     return ", ".join(not_passed) or f"{len(data['checks'])} checks"
 
 
-def _fault_name(data: Json) -> str:
+def _fault_name(data: ev.OfProbe) -> str:
     """Name a probe of the controller, or a fault of the run's scenario."""
     scenario, _, fault = str(data["probe"]).partition("/")
     return f"fault {fault} of the scenario" if scenario == "scenario" and fault else f"self-test {data['probe']}"
 
 
-def _command_text(data: Json) -> str:
+def _command_text(data: ev.Command) -> str:
     """The command of an operator with its targets and durations; those of a refused command may be any text."""
     command: Json = data["asked"]
     parts = [command["command"], *(command[name] for name in ("service", "node", "proposal") if command.get(name))]
@@ -462,14 +491,13 @@ def _command_text(data: Json) -> str:
     return " ".join(map(str, parts)) + (f" ({command['kind']})" if command.get("kind") else "")
 
 
-def _measured_text(data: Json) -> str:
+def _measured_text(data: ev.TrialKept, system: str) -> str:
     """The result of a trial; KeyError if other parameters replaced it."""
-    if data.get("replaced"):
-        raise KeyError("measured")
-    kpis = {name: value for name, value in data["measured"].items() if not _NOT_A_RESULT.fullmatch(name)}
-    if data["system"] == PROGRAM:  # its names mean nothing
-        names = (name for name in data["measured"] if name in kpis or name == "delta_entropy")
-        return ", ".join(f"{name} {quantity(data['measured'][name])}" for name in names)
+    measured = _needed(None if data.get("replaced") else data.get("measured"))
+    kpis = {name: value for name, value in measured.items() if not _NOT_A_RESULT.fullmatch(name)}
+    if system == PROGRAM:  # its names mean nothing
+        names = (name for name in measured if name in kpis or name == "delta_entropy")
+        return ", ".join(f"{name} {quantity(measured[name])}" for name in names)
     return ", ".join(
         [
             *(f"{label} {kpis[name]:.3f}" for name, label in KPI_LABELS.items() if name in kpis),
@@ -492,16 +520,15 @@ def _percent_range(low: float, high: float) -> str:
     return f"{' to '.join(ends)} %"
 
 
-def with_receipt(data: Json) -> str:
+def with_receipt(data: ev.TrialVerdict) -> str:
     """Why a trial has ended, and the receipt if it was a search."""
     receipt = (data.get("healing") or {}).get("receipt")
     return "; ".join(filter(None, (data.get("reason"), receipt and receipt_text(receipt))))
 
 
-def bounds_text(data: Json) -> str:
-    """The values beyond which KPIs have vanished; KeyError if no step was the cause."""
-    sides = ((data["lowest"], "at least"), (data["highest"], "at most"))
-    notations = _notations(data)
+def bounds_text(lowest: Mapping[str, float], highest: Mapping[str, float], notations: Notations) -> str:
+    """The values beyond which KPIs have vanished."""
+    sides = ((lowest, "at least"), (highest, "at most"))
     return ", ".join(
         f"{name} {side} {notations.get(name, PLAIN).text(value)}"
         for values, side in sides
@@ -509,7 +536,7 @@ def bounds_text(data: Json) -> str:
     )
 
 
-def _notations(data: Json) -> Notations:
+def _notations(data: ev.Notated) -> Notations:
     return from_json(data.get("notations"))
 
 
@@ -518,7 +545,7 @@ def repair_step(step: int, steps: int) -> str:
     return "a repair" if steps == 1 else f"repair step {step} of {steps}"
 
 
-def _repair_verdict(data: Json) -> str:
+def _repair_verdict(data: ev.RepairJudged) -> str:
     """Whether a repair has helped, and what follows, from the data of REPAIR_JUDGED."""
     node = data["node"]
     subject = f"the repair of {node}" if data["steps"] == 1 else f"repair step {data['step']} of {node}"
@@ -535,74 +562,95 @@ def failed_program_text(program: FailedProgram) -> str:
     name = {0: "program that saves evidence", 1: "repair program"}.get(
         program.step, f"program of repair step {program.step}"
     )
-    return f"The {name} has failed for {program.node}: {program.problem}{_output_note({'output': program.output})}"
+    return f"The {name} has failed for {program.node}: {program.problem}{_output_note(program.output)}"
 
 
-def _program_purpose(data: Json) -> str:
+def _program_purpose(data: ev.OfProgram) -> str:
     return f"to repair {data['node']}" if data["purpose"] == "repair" else f"to save evidence of {data['node']}"
 
 
-def _output_note(data: Json) -> str:
+def _output_note(output: str | None) -> str:
     """The last line of a program's output, to follow its problem."""
-    last_line = str(data.get("output", "")).rpartition("\n")[2]
+    last_line = (output or "").rpartition("\n")[2]
     return f" ({printable(last_line)[:_OUTPUT_MAX]})" if last_line else ""
 
 
-def _person(data: Json) -> str:
+def _person(data: ev.SlownessAccepted) -> str:
     """The author of an event; KeyError if only a time limit has passed."""
     if data["by"] == EXPIRY:
         raise KeyError("by")
     return str(data["by"])
 
 
-def _owner_note(data: Json) -> str:
+def _owner_note(data: ev.RequestsRefused) -> str:
     """Why requests without a token may be harmless."""
     return "; `iace` on this machine first tries without a token" if "no token" in data["counts"] else ""
 
 
-_COMPUTED: Mapping[str, Callable[[Json], str]] = {
-    "about_name": lambda data: f" of {data['about']}" if data["about"] else "",
-    "answer_text": lambda data: refused_command(data["answer"], data.get("refusal")),
+def _computed[F](_fields: type[F], **formats: Callable[[F], object]) -> dict[str, Callable[[Any], object]]:
+    """Placeholders for the events with these fields. A KeyError in one says that the next sentence applies."""
+    return formats
+
+
+_OF_ANY_EVENT: Mapping[str, Callable[[Event], str]] = {
     "because": _reason_text,
-    "benefit_text": benefit,
-    "by_hand": lambda data: by_hand(data.get("by", POLICY)),
-    "changed_parameters": lambda data: changes(data["from"], data["to"], data["system"], _notations(data)),
-    "changed_settings": lambda data: ", ".join(data["changed"]),
-    "bounds_text": bounds_text,
-    "bounds_duration": lambda data: duration(data["for_s"]),
-    "shown_values": lambda data: assignments(data["shown"], _notations(data)),
-    "reset_values": lambda data: assignments(data["values"], _notations(data)),
-    "check_results": _check_results,
-    "symptom": lambda data: symptom_of(data["gravity"], data.get("components") or {}),
-    "command_text": _command_text,
-    "earned_percent": lambda data: percent(data["earned_share"]),
-    "failed_node": lambda data: data["failed"] and data["node"],  # missing unless the action has failed
-    "fault_name": _fault_name,
-    "guard_reason": lambda data: because(
-        data["guard"], data["observed"], data["limit"], data.get("servers", 0), data["terms"]
+    "by_hand": lambda event: by_hand(event.by or POLICY),
+    "service_name": lambda event: _needed(event.service) or "the service",  # a single one has no name
+}
+_COMPUTED = {
+    **_computed(ev.PhaseEnd, check_results=_check_results),
+    **_computed(ev.OfProbe, fault_name=_fault_name),
+    **_computed(
+        ev.GravityWellConfirmed, symptom=lambda data: symptom_of(data["gravity"], data.get("components") or {})
     ),
-    "harm_text": harm,
-    "kpi_name": lambda data: {"kpi": data["about"]}[data["about_kind"]],  # missing for other problems
-    "kpi_text": lambda data: data["kpi_name"] and data["text"],
-    "lasted": lambda data: duration(round(data["until_clock_s"] - data["since_clock_s"])),
-    "raised_share": lambda data: percent(float(data["raised_from"])),
-    "kept_trial": lambda data: {False: data["trial"]}[bool(data.get("replaced"))],  # missing if others ended it
-    "kept_share": lambda data: percent(float(data["weight_share"])),
-    "measured_text": _measured_text,
-    "reduced_node": lambda data: data["kept_share"] and data["node"],  # missing unless only its weight is lower
-    "neighbour_note": lambda data: neighbour_note(data.get("neighbour", "")),
-    "output_note": _output_note,
-    "owner_note": _owner_note,
-    "person": _person,
-    "plain_guard_reason": lambda data: plain_reason(data["guard"], data["terms"]),
-    "program_purpose": _program_purpose,
-    "repair_step": lambda data: repair_step(data["step"], data["steps"]),
-    "repair_verdict": _repair_verdict,
-    "refused_requests": lambda data: ", ".join(f"{why} {times(n)}" for why, n in sorted(data["counts"].items())),
-    "removed_node": lambda data: {GONE: data["node"]}[data["reason"]],  # missing for other reasons
-    "server_names": lambda data: named(data["servers"]),
-    "service_name": lambda data: str(data["service"]) or "the service",  # a single one has no name
-    "still_bad_share": lambda data: percent(float(data["still_bad"])),
+    **_computed(ev.Weight, kept_share=lambda data: percent(_needed(data.get("weight_share")))),
+    **_computed(ev.Intention, reduced_node=lambda data: _needed(data["node"] if "weight_share" in data else None)),
+    **_computed(ev.LowerWeight, raised_share=lambda data: percent(_needed(data.get("raised_from")))),
+    **_computed(
+        ev.ReturnFigures,
+        earned_percent=lambda data: percent(data["earned_share"]),
+        harm_text=harm,
+        still_bad_share=lambda data: percent(_needed(data.get("still_bad"))),
+    ),
+    **_computed(
+        ev.ActionAbandoned,
+        failed_node=lambda data: data["failed"] and data["node"],
+        removed_node=lambda data: _needed(data["node"] if data["reason"] == GONE else None),
+    ),
+    **_computed(ev.IsolationJudged, benefit_text=benefit),
+    **_computed(ev.IsolationRequested, server_names=lambda data: named(data["servers"])),
+    **_computed(ev.SlownessAccepted, person=_person),
+    **_computed(ev.PlannedRepair, repair_step=lambda data: repair_step(data["step"], data["steps"])),
+    **_computed(ev.RepairBlocked, neighbour_note=lambda data: neighbour_note(data.get("neighbour") or "")),
+    **_computed(ev.OfProgram, program_purpose=_program_purpose),
+    **_computed(ev.ProgramResult, output_note=lambda data: _output_note(data.get("output"))),
+    **_computed(ev.RepairJudged, repair_verdict=_repair_verdict),
+    **_computed(ev.TrialApplied, shown_values=lambda data: assignments(_needed(data.get("shown")), _notations(data))),
+    **_computed(ev.TrialKept, kept_trial=lambda data: _needed(None if data.get("replaced") else data["trial"])),
+    **_computed(ev.ParametersReset, reset_values=lambda data: assignments(data["values"], _notations(data))),
+    **_computed(
+        ev.SilenceReviewed,
+        bounds_text=lambda data: bounds_text(data["lowest"], data["highest"], _notations(data)),
+        bounds_duration=lambda data: duration(data["for_s"]),
+    ),
+    **_computed(
+        ev.Command,
+        answer_text=lambda data: refused_command(data["answer"], data.get("refusal")),
+        command_text=_command_text,
+    ),
+    **_computed(ev.ConfigReloaded, changed_settings=lambda data: ", ".join(data["changed"])),
+    **_computed(
+        ev.RequestsRefused,
+        owner_note=_owner_note,
+        refused_requests=lambda data: ", ".join(f"{why} {times(n)}" for why, n in sorted(data["counts"].items())),
+    ),
+    **_computed(
+        ev.OfProblem,
+        about_name=lambda data: f" of {data['about']}" if data["about"] else "",
+        kpi_name=lambda data: _needed(data["about"] if data["about_kind"] == "kpi" else None),
+        kpi_text=lambda data: _needed(data["text"] if data["about_kind"] == "kpi" else None),
+        lasted=lambda data: duration(round(data["until_clock_s"] - data["since_clock_s"])),
+    ),
 }
 
 

@@ -7,13 +7,12 @@ A line compares the measured KPI with the model's estimate for the earlier value
 from collections.abc import Iterator
 from functools import partial
 
+from controller.views.history.trials import TrialSummary
 from controller.views.report.event_text import changes
 from controller.views.report.run_record import RunRecord
-from controller.views.report.timeline import TrialSummary
 from metrics.kpi import KPI_LABELS, KpiStatus
 from metrics.number_text import quantity
 from state.journal.records import ALPHA
-from state.machine.event import EventKind
 from state.qecs.declarations import DELTA_ENTROPY_MAX, SUPPLY_KPI
 
 TRIALS_MAX = 3
@@ -21,14 +20,13 @@ TRIALS_MAX = 3
 
 def healing_result(record: RunRecord) -> list[str]:
     """A line for each of the latest trials that helped, and one for what later trials have changed."""
-    history = record.timeline()
-    describe = partial(changes, system=record.system, notations=history.notations)
-    kept_trials = [trial for trial in history.trials if trial.outcome == "kept"]
-    effects = _journaled_effects(record)
+    history = record.past()
+    describe = partial(changes, system=record.system, notations=history.trials.notations)
+    kept_trials = [trial for trial in history.trials.all if trial.outcome == "kept"]
     lines = []
     last_helpful = None
     for trial in kept_trials:
-        effect = "healed" if _has_healed_supply(trial) else effects.get(trial.trial)
+        effect = "healed" if _has_healed_supply(trial) else history.trials.effects.get(trial.trial)
         kpis = "; ".join(_better_kpis(trial, record))
         if effect and kpis:
             lines.append(f"{effect} by {describe(trial.before, trial.after)}: {kpis}")
@@ -37,20 +35,6 @@ def healing_result(record: RunRecord) -> list[str]:
     if last_helpful and (later_changes := describe(last_helpful.after, kept_trials[-1].after)):
         lines.append(f"changed since then: {later_changes}")
     return lines
-
-
-def _journaled_effects(record: RunRecord) -> dict[int, str]:
-    """The effect of each kept trial that had one, by the number of the trial."""
-    effects = {}
-    for recorded in record.events:
-        event = recorded.event
-        if event.kind is not EventKind.TRIAL_KEPT:
-            continue
-        if event.data.get("improved"):
-            effects[event.data["trial"]] = "improved"
-        elif event.data.get("healed"):
-            effects[event.data["trial"]] = "healed"
-    return effects
 
 
 def _has_healed_supply(trial: TrialSummary) -> bool:

@@ -14,7 +14,9 @@ from controller.views.report.event_text import Vocabulary, printable, sentence
 from metrics.errors import IaceError
 from metrics.number_text import UNIX_FROM_S, moment
 from metrics.time_text import date_time, duration, iso_time
+from state.machine import event_fields as ev
 from state.machine.event import Event, EventKind
+from state.machine.event_fields import is_a
 
 if TYPE_CHECKING:
     from state.journal.journal import Entry, Journal
@@ -68,7 +70,7 @@ class PlantCalendar:
 
     def add(self, event: Event, wall_time: str) -> None:
         """Add an event with the time of day at which it was recorded; "" if that is unknown."""
-        if event.kind in (EventKind.RUN_STARTED, EventKind.RESTARTED):
+        if is_a(event, ev.Beginning):
             self._real, self.system = _in_real_time(event), str(event.data.get("system", self.system))
         with suppress(ValueError):  # it is not part of the hash, so it may have been changed
             self.note(event.at_s, utc_ns(wall_time) / 1e9)
@@ -238,7 +240,7 @@ def _iso(unix_s: float | None) -> str | None:
         return None
 
 
-def _in_real_time(beginning: Event) -> bool:
+def _in_real_time(beginning: Event[ev.Beginning]) -> bool:
     """Whether the plant runs in real time: not if it is simulated or recorded."""
     # A daemon runs any plant in real time.
     return bool(beginning.data.get("real_time", True)) or "reason" in beginning.data

@@ -10,9 +10,9 @@ from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Literal, NamedTuple
 
+from controller.views.history.isolations import Step
 from controller.views.report import chart
 from controller.views.report.event_text import vocabulary
-from controller.views.report.isolation_history import Step
 from controller.views.report.run_record import KpiHistory, RunRecord
 from controller.views.report.run_summary import COUNTED, limit_text
 from controller.views.report.terms import PARAMETER_SYMBOLS
@@ -79,7 +79,7 @@ def kpis_png(record: RunRecord) -> bytes:
     history = record.history
     names = shown(PLOTTED, record.catalogue, history.values)
     curves = [(record.catalogue[name], history.values.get(name, [])) for name in names]
-    isolations = [step for step in record.timeline().isolations if step.verified and step.probe is None]
+    isolations = [step for step in record.past().isolations.steps if step.verified and step.probe is None]
     if isolations and any(map(math.isfinite, history.harm)):  # one bad node barely moves the KPIs of a large cluster
         curves.insert(0, (_HARM, history.harm))
     nodes = list(dict.fromkeys(isolation.node for isolation in isolations))
@@ -256,7 +256,7 @@ def parameter_row(row: Axes, record: RunRecord, names: Sequence[str]) -> None:
     _background(row, record)
     ticks = zip(record.history.plant_time_s, record.history.parameters, strict=True)
     samples = [(at_s, values) for at_s, values in ticks if values and values.keys() >= set(names)]
-    notations = record.timeline().notations
+    notations = record.past().trials.notations
     unit_size = notations.get(names[0], PLAIN).unit_size or 1.0  # only plain numbers share a row
     for number, (name, colour) in enumerate(zip(names, _PARAMETER_COLOURS, strict=False)):
         series = [values[name] for _, values in samples]

@@ -44,7 +44,9 @@ from metrics.kpi import ERROR_RATIO, SLOW_RATIO, Kpi, KpiStatus, shown
 from metrics.number_text import quantity
 from metrics.time_text import date_time
 from state.exit_codes import CheckStatus, PhaseResult, PhaseVerdict
+from state.machine import event_fields as ev
 from state.machine.event import BEFORE_GOVERNING, Event, EventKind, Phase
+from state.machine.event_fields import is_a
 
 if TYPE_CHECKING:
     from rich.live import Live
@@ -170,7 +172,7 @@ class RunConsole:
     def event(self, event: Event, wall_time: str = "", calendar: PlantCalendar | None = None) -> None:
         """Show a journaled event if it is a milestone, with its time of day if `calendar` has it."""
         is_proposal = event.kind is EventKind.PROPOSAL_WRITTEN  # for a fleet it repeats what the summary says
-        is_early = event.kind is EventKind.RESTORATION_INTENDED and "outage" in event.data  # without a recovery
+        is_early = is_a(event, ev.RestorationIntended) and "outage" in event.data  # without a recovery
         is_milestone = is_early or shown_kind(event).value in texts()["milestones"]
         if not is_milestone or (is_proposal and self._status.terms.is_fleet):
             return

@@ -16,12 +16,12 @@ from controller.runtime.data_dir import DAEMON, DATA_DIR, PROPOSALS, command_opt
 from controller.runtime.files import PRIVATE_MODE, PUBLIC_MODE, json_bytes, jsonable, write_atomically
 from controller.runtime.optional_outputs import optional_output, say_on_stderr
 from controller.runtime.own_files import is_replaceable, require_replaceable
+from controller.views.history.trials import TrialSummary
 from controller.views.report.documents import PhaseFields, ProposalSummary, RunDescription, RunReport
 from controller.views.report.event_text import Vocabulary, expected, vocabulary
 from controller.views.report.junit import junit_xml
 from controller.views.report.run_record import RunRecord
 from controller.views.report.run_summary import grouped, kpi_summary, markdown
-from controller.views.report.timeline import TrialSummary
 from metrics.errors import NotLeaderError, unwritable
 from metrics.store.file_lock import locked
 from state.exit_codes import CheckResult, PhaseResult
@@ -177,7 +177,7 @@ def document(
     }
     if not record.held_by:
         del run["held_by"]
-    timeline_ = record.timeline()
+    history = record.past()
     terms = vocabulary(record.system)
     report: RunReport = {
         "schema_version": SCHEMA_VERSION,
@@ -192,14 +192,16 @@ def document(
         "phases": [_phase(result, terms) for result in record.phases],
         "kpis": {name: kpi_summary(kpi, record.history.values.get(name, ())) for name, kpi in record.catalogue.items()},
         "anomalies": grouped(record.anomalies),
-        "isolations": [{**isolation.as_dict(), "verified": isolation.verified} for isolation in timeline_.isolations],
-        "blocked": [blocked.as_dict() for blocked in timeline_.blocked],
+        "isolations": [
+            {**isolation.as_dict(), "verified": isolation.verified} for isolation in history.isolations.steps
+        ],
+        "blocked": [blocked.as_dict() for blocked in history.blocked],
         "refusals": [refused.as_dict() for refused in record.refusals.values()],
-        "healing": [_trial(trial) for trial in timeline_.trials],
+        "healing": [_trial(trial) for trial in history.trials.all],
         "healed": outcome.coherent
         and (
-            any(isolation.verified and isolation.probe is None for isolation in timeline_.isolations)
-            or any(trial.outcome == "kept" for trial in timeline_.trials)
+            any(isolation.verified and isolation.probe is None for isolation in history.isolations.steps)
+            or any(trial.outcome == "kept" for trial in history.trials.all)
         ),
         "proposals": [_proposal(proposal) for proposal in proposals],
         "still_isolated": [{"node": node, "until_s": until_s} for node, until_s in record.still_isolated],

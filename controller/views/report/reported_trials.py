@@ -1,20 +1,16 @@
 """Describes trials of parameters as JSON values, for `iace report` and `iace explain`."""
 
-from collections.abc import Iterable
-
 from controller.runtime.system_names import PROGRAM
 from controller.views.answers.service_report import ReportedTrialFields
+from controller.views.history.trials import Trials, TrialSummary
 from controller.views.report.event_text import changes
 from controller.views.report.run_record import RunRecord
-from controller.views.report.timeline import TrialSummary, timeline
 from metrics.notation import Notations
-from state.machine.event import Event
 
 
-def reported_trials(events: Iterable[Event], record: RunRecord) -> list[ReportedTrialFields]:
-    """The trials that have begun in these events, oldest first; `record` has the KPIs and the times of day."""
-    history = timeline(events)
-    return [_reported(trial, record, history.notations) for trial in history.trials]
+def reported_trials(trials: Trials, record: RunRecord) -> list[ReportedTrialFields]:
+    """The trials, oldest first; `record` has the KPIs and the times of day."""
+    return [_reported(trial, record, trials.notations) for trial in trials.all]
 
 
 def _reported(trial: TrialSummary, record: RunRecord, notations: Notations) -> ReportedTrialFields:

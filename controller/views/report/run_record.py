@@ -12,16 +12,18 @@ from dataclasses import dataclass, field, replace
 import numpy as np
 
 from controller.runtime.system_names import PROGRAM
+from controller.views.history.history import History
 from controller.views.report.documents import PlantDescription, RefusalGroup
 from controller.views.report.plant_calendar import PlantCalendar
-from controller.views.report.timeline import Timeline, timeline
 from metrics.assessment import Anomaly, Assessment
 from metrics.kpi import Kpi
 from metrics.limit_forecast import LimitForecast
 from metrics.parameters import Parameters
 from state.exit_codes import Outcome, PhaseResult
 from state.governor import Refusal
-from state.machine.event import Event, EventKind, Phase
+from state.machine import event_fields as ev
+from state.machine.event import Event, Phase
+from state.machine.event_fields import only
 
 UNKNOWN_TICKS = 5  # ticks without a value after which a KPI counts as unknown
 
@@ -174,6 +176,7 @@ class RunRecord:
     calendar: PlantCalendar = field(default_factory=PlantCalendar)  # converts plant times to times of day
     # by KPI, its latest forecast as it was first made, with that plant time
     forecasts: dict[str, tuple[float, LimitForecast]] = field(default_factory=dict)
+    _past: tuple[object, History] | None = field(default=None, repr=False, compare=False)
 
     @property
     def is_of_program(self) -> bool:
@@ -191,18 +194,18 @@ class RunRecord:
             raise ValueError("a run without an outcome has no report")
         return self.outcome
 
-    def timeline(self) -> Timeline:
-        """The isolations, blocked nodes and trials so far."""
-        return timeline(recorded.event for recorded in self.events)
+    def past(self) -> History:
+        """The history of its events. A report asks many times, so they are folded again only after a change."""
+        events = list(self.events)
+        span = (len(events), events[-1] if events else None)
+        if self._past is None or self._past[0] != span:
+            self._past = (span, History.of(recorded.event for recorded in events))
+        return self._past[1]
 
     def reasons(self) -> dict[str, str]:
         """Each node or group that was confirmed to be bad, with the latest reason."""
-        events = (
-            recorded.event.data
-            for recorded in list(self.events)
-            if recorded.event.kind is EventKind.GRAVITY_WELL_CONFIRMED
-        )
-        return {str(data["subject"]): str(data.get("reason")) for data in events}
+        confirmations = only((recorded.event for recorded in list(self.events)), ev.GravityWellConfirmed)
+        return {event.subject: str(event.reason) for event in confirmations}
 
     def where(self) -> PlantDescription:
         """Describe the plant of the run."""

@@ -11,6 +11,8 @@ from dataclasses import asdict, dataclass
 from functools import partial
 from itertools import pairwise
 
+from controller.views.history.isolations import SUPERSEDED, Step
+from controller.views.history.trials import TrialSummary
 from controller.views.report.documents import AnomalyGroup, KpiSummary, ProposalSummary, RunReport
 from controller.views.report.event_text import (
     bad_shares,
@@ -28,10 +30,8 @@ from controller.views.report.event_text import (
     why_refused,
 )
 from controller.views.report.healed_kpis import healing_result
-from controller.views.report.isolation_history import SUPERSEDED, Step
 from controller.views.report.run_record import Refused, RunRecord
 from controller.views.report.terms import PARAMETER_SYMBOLS
-from controller.views.report.timeline import TrialSummary
 from metrics.assessment import Anomaly
 from metrics.kpi import ERROR_RATIO, SLOW_RATIO, Kpi, KpiStatus, Side
 from metrics.number_text import counted, percent, quantity
@@ -107,7 +107,7 @@ def kpis(record: RunRecord) -> Table:
 def _times_outside(record: RunRecord, kpi: Kpi, values: Sequence[float]) -> str:
     """How often a KPI was outside its limit, and how often of these during IACE's own tests."""
     count = kpi_summary(kpi, values)["ticks_outside"]
-    tests = record.history.phases if any(step.probe for step in record.timeline().isolations) else ()
+    tests = record.history.phases if any(step.probe for step in record.past().isolations.steps) else ()
     tested = [value for value, phase in zip(values, tests, strict=False) if phase in (Phase.PHASE_II, Phase.PHASE_III)]
     in_tests = kpi_summary(kpi, tested)["ticks_outside"]
     if not in_tests:
@@ -134,7 +134,7 @@ def kpi_summary(kpi: Kpi, values: Sequence[float]) -> KpiSummary:
 
 def anomalies(record: RunRecord) -> Table:
     """The first anomaly of each KPI and node, the earliest first; isolated nodes have their own table."""
-    isolated = {isolation.node for isolation in record.timeline().isolations}
+    isolated = {isolation.node for isolation in record.past().isolations.steps}
     first: dict[tuple[str, str | None], Anomaly] = {}
     for anomaly in record.anomalies:
         if anomaly.node not in isolated:
@@ -157,7 +157,7 @@ def isolations(record: RunRecord) -> Table:
     """The isolations with their reasons, and when each node was back."""
     terms, format_time = vocabulary(record.system), record.calendar.text
     header = (terms.node, terms.group, terms.gravity, "why", "decided", "verified", "back")
-    return Table("Isolations", header, [_isolation(step, format_time) for step in record.timeline().isolations])
+    return Table("Isolations", header, [_isolation(step, format_time) for step in record.past().isolations.steps])
 
 
 def _isolation(step: Step, format_time: Callable[[float], str]) -> Sequence[str]:
@@ -182,7 +182,7 @@ def blocked(record: RunRecord) -> Table:
     terms, format_time = vocabulary(record.system), record.calendar.text
     rows = [
         (block.subject, f"{block.gravity:.2f}", why_refused(block, vocabulary(record.system)), format_time(block.at_s))
-        for block in record.timeline().blocked
+        for block in record.past().blocked
     ]
     title = f"{terms.wells.capitalize()} that a limit kept in service"
     return Table(title, ("subject", terms.gravity, "why", "at"), rows)
@@ -192,9 +192,9 @@ def healing(record: RunRecord) -> Table:
     """The trials: the parameters that each has changed, and the KPIs that needed it, before and after."""
     rows = []
     known_symbols = {} if record.is_of_program else PARAMETER_SYMBOLS
-    history = record.timeline()
-    text = partial(brief_value, notations=history.notations)
-    for trial in history.trials:
+    history = record.past()
+    text = partial(brief_value, notations=history.trials.notations)
+    for trial in history.trials.all:
         symbols = {**known_symbols, **{name: name for name in trial.after if name not in known_symbols}}
         changed = [name for name in symbols if trial.before.get(name) != trial.after.get(name)]
         figures = [
@@ -258,7 +258,7 @@ def would_isolate(record: RunRecord) -> tuple[Mapping[str, str], list[str]]:
     confirmed = (
         recorded.event for recorded in record.events if recorded.event.kind is EventKind.GRAVITY_WELL_CONFIRMED
     )
-    reasons = {str(event.data.get("subject")): sentence(event) for event in confirmed}
+    reasons = {event.subject: sentence(event) for event in confirmed}
     return spared[next(iter(guards.values()))], [reasons.get(node, node) for node in guards]
 
 
@@ -266,15 +266,13 @@ def fleet_result(record: RunRecord, outcome: Outcome) -> list[str]:
     """The result for servers behind a load balancer: a headline, each bad server, bad requests, and other causes."""
     fates = {refused.latest.subject: _not_isolated(refused.latest) for refused in _refused_isolations(record)}
     reasons = record.reasons()
-    for step in record.timeline().isolations:
+    for step in record.past().isolations.steps:
         if step.by == POLICY and step.verified:
             back = "" if step.restored_at_s is None else f" to {record.calendar.text(step.restored_at_s)}"
             state = "was isolated" if step.weight_share is None else f"got {percent(step.weight_share)} of its requests"
             fates[step.node] = f"{state} from {record.calendar.text(step.intended_at_s)}{back}"
-    zones = (
-        recorded.event.data["zone"] for recorded in record.events if recorded.event.kind is EventKind.ZONE_SHIFT_STARTED
-    )
-    fates |= dict.fromkeys(map(str, zones), "lost its requests to the other zones")
+    zones = (event.data["zone"] for event in record.past().zone_shifts)
+    fates |= dict.fromkeys(zones, "lost its requests to the other zones")
     lines = [f"{name} {fates.get(name, 'looked bad')}: {reason}" for name, reason in reasons.items()]
     lines = list(filter(None, _few(lines)))
     above = "only briefly above" if outcome.coherent else "above"
@@ -337,7 +335,7 @@ def advice(record: RunRecord, *, daemon: bool, escape: Callable[[str], str] = pr
     is_without_limit = code is ExitCode.ISOLATION_BLOCKED and not blocked  # as in a dry run
     if is_without_limit or (reasons and (code is ExitCode.CRITICAL_DISSONANCE or record.outcome.coherent)):
         return spared["advice"] if reasons else str(texts()["next_steps"][code.name]["without_limit"])
-    latest = {block.subject: block for block in record.timeline().blocked}
+    latest = {block.subject: block for block in record.past().blocked}
     left = [block for block in latest.values() if block.subject in blocked]
     is_whole = [block.guard == Guard.BUDGET_CLUSTER and block.observed >= 1.0 for block in left]
     if code is ExitCode.ISOLATION_BLOCKED and left and all(is_whole):
@@ -514,8 +512,8 @@ def _refusals(record: RunRecord) -> Iterator[str]:
 
 
 def _healing(record: RunRecord) -> Iterator[str]:
-    history = record.timeline()
-    if not (trials := history.trials):
+    history = record.past()
+    if not (trials := history.trials.all):
         return
     totals = () if record.is_of_program else ("objective", "violation")
     compared = "KPIs before → after" if record.is_of_program else "KPIs without it → with it"
@@ -529,7 +527,7 @@ def _healing(record: RunRecord) -> Iterator[str]:
         rows.append(
             (
                 str(trial.trial),
-                changes(trial.before, trial.after, record.system, history.notations) or "none in the end",
+                changes(trial.before, trial.after, record.system, history.trials.notations) or "none in the end",
                 needed,
                 trial.reason,
                 *figures,

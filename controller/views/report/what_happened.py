@@ -6,64 +6,50 @@ fault has hit. So a sentence may say that an isolation followed a fault, and nev
 
 from collections.abc import Sequence
 
-from controller.views.report.blocked import Blocked
+from controller.views.history.blocked import Blocked
+from controller.views.history.history import History
+from controller.views.history.isolations import Step
+from controller.views.history.trials import Trials
 from controller.views.report.event_text import named, vocabulary, why_refused
-from controller.views.report.isolation_history import Step
 from controller.views.report.run_record import RunRecord
-from controller.views.report.timeline import Timeline
 from metrics.number_text import counted
 from metrics.time_text import duration
 from state.governor import Refusal
-from state.journal.records import POLICY, UNDO
-from state.machine.event import Event, EventKind
+from state.journal.records import POLICY
+from state.machine.event import EventKind
 
 SUBJECTS_MAX = 5  # bad nodes or clusters that get their own sentences
 
 
 def what_happened(record: RunRecord) -> list[str]:
     """One paragraph for the self-test, one for each bad node or cluster, and one for healing."""
-    timeline = record.timeline()
-    events = [recorded.event for recorded in record.events]
-    confirmations = _confirmations(events)
-    steps = [step for step in timeline.isolations if step.probe is None and step.by == POLICY]
+    history = record.past()
+    confirmations = history.confirmations
+    steps = [step for step in history.isolations.steps if step.probe is None and step.by == POLICY]
     subjects = list(dict.fromkeys([*confirmations, *(step.node for step in steps)]))
 
-    paragraphs = _self_test(timeline)
+    paragraphs = _self_test(history)
     for subject in subjects[:SUBJECTS_MAX]:
         isolations = [step for step in steps if step.node == subject and step.verified]
         if isolations:
-            delay = _delay(isolations[0], confirmations.get(subject, []), events)
+            delay = _delay(isolations[0], history)
             sentences = [f"IACE found that {subject} was bad, and isolated it{delay}.", *_result(isolations, record)]
         else:
-            sentences = [f"IACE found that {subject} was bad.", *_why_not_isolated(subject, record, timeline)]
+            sentences = [f"IACE found that {subject} was bad.", *_why_not_isolated(subject, record, history)]
         paragraphs.append(" ".join(sentences))
     if further_subjects := subjects[SUBJECTS_MAX:]:
         paragraphs.append(f"IACE also found these to be bad: {named(further_subjects)}.")
 
     # A run that ended in an early phase, or a cluster that shows no nodes, proves nothing about its nodes.
-    has_governed = any(event.kind is EventKind.WINDOW_ENDED for event in events)
+    has_governed = any(recorded.event.kind is EventKind.WINDOW_ENDED for recorded in record.events)
     if not subjects and has_governed and record.nodes:
         paragraphs.append("IACE found no other node to isolate." if paragraphs else "IACE found no node to isolate.")
-    return [*paragraphs, *_healing(timeline, events, "program" if record.is_of_program else "cluster")]
+    return [*paragraphs, *_healing(history.trials, "program" if record.is_of_program else "cluster")]
 
 
-def _confirmations(events: Sequence[Event]) -> dict[str, list[Event]]:
-    """The events that confirm a bad node or cluster, by its name, except while a self-test made it fail."""
-    confirmations: dict[str, list[Event]] = {}
-    tested_nodes: dict[str, str | None] = {}  # by the name of an open probe
-    for event in events:
-        if event.kind is EventKind.PROBE_INTENDED:
-            tested_nodes[event.data["probe"]] = event.data.get("node")
-        elif event.kind is EventKind.PROBE_ENDED:
-            tested_nodes.pop(event.data["probe"], None)
-        elif event.kind is EventKind.GRAVITY_WELL_CONFIRMED and event.data["subject"] not in tested_nodes.values():
-            confirmations.setdefault(event.data["subject"], []).append(event)
-    return confirmations
-
-
-def _self_test(timeline: Timeline) -> list[str]:
+def _self_test(history: History) -> list[str]:
     """The isolation of phase III, which a reader would otherwise take for a real fault."""
-    tested = [step for step in timeline.isolations if step.probe is not None and step.verified]
+    tested = [step for step in history.isolations.steps if step.probe is not None and step.verified]
     if not tested:
         return []
     step = tested[-1]
@@ -71,14 +57,13 @@ def _self_test(timeline: Timeline) -> list[str]:
     return [f"As a self-test, IACE made {step.node} fail, {actions}."]
 
 
-def _delay(step: Step, confirmations: Sequence[Event], events: Sequence[Event]) -> str:
+def _delay(step: Step, history: History) -> str:
     """How soon the cluster showed the node as isolated; "" if the record has no time to count from."""
-    earlier = [event for event in confirmations if event.at_s <= step.intended_at_s]
+    earlier = [event for event in history.confirmations.get(step.node, ()) if event.at_s <= step.intended_at_s]
     bad_since_s = earlier[-1].data.get("finding", {}).get("since_s") if earlier else None
     if bad_since_s is None or step.verified_at_s is None:
         return ""
-    probes = [event for event in events if event.kind is EventKind.PROBE_INTENDED]
-    fault_times = [event.at_s for event in probes if event.data["probe"].startswith("scenario/")]
+    fault_times = [event.at_s for event in history.probes if event.data["probe"].startswith("scenario/")]
     # With several faults, IACE does not know which one to count from. A real fault's start is unknown altogether.
     if len(fault_times) == 1 and fault_times[0] <= bad_since_s:
         return f" {duration(step.verified_at_s - fault_times[0])} after the scenario's fault began"
@@ -102,14 +87,14 @@ def _result(isolations: Sequence[Step], record: RunRecord) -> list[str]:
     return sentences
 
 
-def _why_not_isolated(subject: str, record: RunRecord, timeline: Timeline) -> list[str]:
+def _why_not_isolated(subject: str, record: RunRecord, history: History) -> list[str]:
     """What became of a bad node or cluster without a verified isolation; nothing if the record does not say."""
-    attempts = [step for step in timeline.isolations if step.node == subject and step.probe is None]
+    attempts = [step for step in history.isolations.steps if step.node == subject and step.probe is None]
     if attempts:
         failure = attempts[-1].failure
         return [f"Its isolation failed: {failure}." if failure else "The cluster did not confirm its isolation."]
     refusals = [refused.latest for refused in record.refusals.values() if refused.latest.rule == "isolate"]
-    candidates: list[Refusal | Blocked] = [*refusals, *timeline.blocked]
+    candidates: list[Refusal | Blocked] = [*refusals, *history.blocked]
     obstacles = [obstacle for obstacle in candidates if obstacle.subject == subject]
     if not obstacles:
         return []
@@ -117,13 +102,13 @@ def _why_not_isolated(subject: str, record: RunRecord, timeline: Timeline) -> li
     return [f"IACE did not isolate it: {why_refused(latest, vocabulary(record.system))}."]
 
 
-def _healing(timeline: Timeline, events: Sequence[Event], system: str) -> list[str]:
+def _healing(all_trials: Trials, system: str) -> list[str]:
     """How many changes of the parameters IACE tried and kept. `healing_result` adds what they achieved."""
-    trials = [trial for trial in timeline.trials if trial.direction != UNDO]
+    trials = all_trials.tried
     if not trials:
         return []
     kept = sum(trial.outcome == "kept" for trial in trials)
     paragraph = f"IACE tried {counted(len(trials), 'change')} of the {system}'s parameters, and kept {kept or 'none'}."
-    if any(event.kind is EventKind.HEALING_UNDONE for event in events):
+    if all_trials.was_undone:
         paragraph += f" The {system} did worse than before healing, so IACE decided to restore your values."
     return [paragraph]

@@ -13,7 +13,9 @@ from metrics.number_text import counted, percent, quantity
 from metrics.shell_text import iace_command
 from metrics.store.sqlite import BYTES_A_MIB
 from state.journal.records import APPROVED_SEARCH, ProposalStatus
-from state.machine.event import BEFORE_GOVERNING, EventKind
+from state.machine import event_fields as ev
+from state.machine.event import BEFORE_GOVERNING
+from state.machine.event_fields import only
 from state.problems.problem import Condition, SubjectKind
 
 Figures = Mapping[str, Any]
@@ -111,15 +113,15 @@ def _silencing_step(status: DaemonStatus, _figures: Figures) -> Figures:
     records = status.durable.healing_records
     lowest = {name: value for record in records for name, value in (record.lowest or {}).items()}
     highest = {name: value for record in records for name, value in (record.highest or {}).items()}
-    bounds = bounds_text({"lowest": lowest, "highest": highest, **status.healing.notation_fields()})
+    bounds = bounds_text(lowest, highest, status.healing.notations)
     return {"bounds": bounds if records else "its values"}
 
 
 def _exhausted(status: DaemonStatus, _figures: Figures) -> Figures:
     """Why healing has stopped. If others undo its values, the cluster is not to blame."""
     stops = (recorded.event for recorded in reversed(status.record.events))
-    data = next((event.data for event in stops if event.kind is EventKind.HEALING_EXHAUSTED), {})
-    if data.get("remedy") and "cause" not in data:
+    data = next((event.data for event in only(stops, ev.HealingExhausted)), None)
+    if data is not None and data.get("remedy") and "cause" not in data:
         return {"why": f"IACE has stopped healing: {data['reason']}", "to_do": _capitalised(data["remedy"])}
     why = "IACE has found no parameters that hold all limits"
     return {"why": why, "cause": cause_in_cluster(status), "to_do": _remedy_in_cluster(status)}

@@ -43,7 +43,9 @@ from state.governor_inputs import NodeView, view_nodes
 from state.healing import Activity, HealingPolicy
 from state.journal.journal import Entry
 from state.journal.records import DurableState, ProposalRecord, ProposalStatus
+from state.machine import event_fields as ev
 from state.machine.event import BEFORE_GOVERNING, Event, EventKind as E, Phase
+from state.machine.event_fields import is_a
 from state.nodes.guards.guards import WATCHING_GUARDS, Guard
 from state.nodes.isolation import IsolationPolicy, ServicePolicies
 from state.problems.service_conditions import ServiceConditions
@@ -235,12 +237,12 @@ class DaemonStatus:
         return self.earlier_index.extended(self.record.events)
 
     @property
-    def isolations(self) -> Mapping[NodeId, Mapping[str, Any]]:
+    def isolations(self) -> Mapping[NodeId, ev.IsolationIntended]:
         """The data of each node's latest isolation, with its reason, since isolated nodes have no evidence any more."""
         return self.index.isolations
 
     @property
-    def confirmations(self) -> Mapping[str, Mapping[str, Any]]:
+    def confirmations(self) -> Mapping[str, ev.GravityWellConfirmed]:
         """The data of the event that has last confirmed each server or group to be bad."""
         return self.index.confirmations
 
@@ -478,7 +480,7 @@ def declared_parameters(status: DaemonStatus) -> list[TunableFields]:
 def safe_mode_text(status: DaemonStatus, safe_mode: SafeMode) -> str:
     """Return the reason for SAFE_MODE in the terms of the governed system."""
     if status.terms.is_fleet and safe_mode.cause == E.STORM_DETECTED:  # in Kubernetes, a node is a machine
-        storms = (change.event.data for _, change in reversed(status.changes) if change.event.kind is E.STORM_DETECTED)
+        storms = (change.event.data for _, change in reversed(status.changes) if is_a(change.event, ev.StormDetected))
         if storm := next(storms, None):
             return f"{storm['bad']:.0f} of {storm['assessed']:.0f} servers look bad at once"
     return safe_mode.reason
@@ -518,7 +520,7 @@ def entry(journal_entry: Entry, calendar: PlantCalendar) -> EntryFields:
 
 def subjects(event: Event) -> set[str]:
     """The nodes, clusters and proposals that an event is about."""
-    return {str(event.data[name]) for name in _ABOUT if name in event.data}
+    return {str(event.stored[name]) for name in _ABOUT if name in event.stored}
 
 
 def _waiting(status: DaemonStatus, proposal: ProposalRecord) -> WaitingFields:

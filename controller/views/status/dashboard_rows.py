@@ -17,7 +17,9 @@ from metrics.export.snapshot import ActionRow, StatusRow, Urgency
 from metrics.shell_text import iace_command
 from metrics.time_text import unix_time
 from state.journal.records import ProposalStatus
+from state.machine import event_fields as ev
 from state.machine.event import Event, EventKind
+from state.machine.event_fields import is_a
 
 PROBLEMS_MAX = 20
 PROPOSALS_MAX = 3
@@ -102,16 +104,16 @@ def _action_rows(status: DaemonStatus) -> Iterator[ActionRow]:
     for at_s, recorded in reversed(status.changes):
         event = recorded.event
         if event.kind in _ACTIONS and at_s > 0.0:
-            service = status.service_of(event.data["node"]) if "node" in event.data else ""
+            service = status.service_of(event.node) if event.node else ""
             prefix = "self-test: " if recorded.seq in status.index.tests else ""
             yield ActionRow(_outcome(event), service, prefix + status.calendar.sentence(event, status.terms), at_s)
 
 
 def _outcome(event: Event) -> str:
     """Whether an action has helped; "" unless the event is a verdict."""
-    data = event.data
-    if data.get("helped") or data.get("healed") or data.get("improved"):
+    helped = event.data["helped"] if is_a(event, ev.IsolationJudged) or is_a(event, ev.RepairJudged) else None
+    if helped or (is_a(event, ev.TrialKept) and (event.data.get("healed") or event.data.get("improved"))):
         return "helped"
-    if data.get("helped") is False or event.kind in (EventKind.ROLLBACK_INTENDED, EventKind.HEALING_UNDONE):
+    if helped is False or event.kind in (EventKind.ROLLBACK_INTENDED, EventKind.HEALING_UNDONE):
         return "no help"
     return "failed" if event.kind in _FAILURES else ""

@@ -3,12 +3,15 @@
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import takewhile
-from typing import Any, Self
+from typing import Self
 
+from controller.views.history.self_tests import SelfTests
 from controller.views.report.event_text import TRIALS, shown_kind
 from controller.views.report.run_record import Recorded
 from metrics.observation import NodeId
+from state.machine import event_fields as ev
 from state.machine.event import EventKind as E
+from state.machine.event_fields import is_a
 
 SUBJECTS_MAX = 3600  # the latest ones, since autoscaled servers get new names forever
 CHANGES_CONSIDERED = 200  # the latest ones
@@ -20,8 +23,6 @@ ACTS |= {E.HOST_FOUND_BAD, E.CORDON_VERIFIED, E.HOST_CLEARED}
 CHANGES = ACTS | {E.RUN_STARTED, E.RESTARTED, E.PLANT_LOST, E.ISOLATION_EXPIRED, E.NODE_TAKEN_OVER, E.COMMANDED}
 CHANGES |= {E.CONFIG_RELOADED, E.LEDGER_REPLACED}  # events that may have caused a problem
 
-_Latest = dict[str, Mapping[str, Any]]
-
 
 @dataclass(frozen=True, slots=True)
 class EventIndex:
@@ -32,21 +33,21 @@ class EventIndex:
         isolations: the data of each node's latest isolation, with its reason.
         confirmations: the data of the event that has last confirmed each server or group to be bad.
         changes: the latest events that may have caused a problem, oldest first.
-        tested: the node that IACE makes fail in a self-test; None at other times.
-        tests: the numbers of the events about such a node, in the latest self-test.
+        self_tests: those that are going on.
+        tests: the numbers of the events about the node of the latest self-test.
     """
 
     seq: int = -1
-    isolations: Mapping[NodeId, Mapping[str, Any]] = field(default_factory=dict)
-    confirmations: Mapping[str, Mapping[str, Any]] = field(default_factory=dict)
+    isolations: Mapping[NodeId, ev.IsolationIntended] = field(default_factory=dict)
+    confirmations: Mapping[str, ev.GravityWellConfirmed] = field(default_factory=dict)
     changes: Sequence[Recorded] = ()
-    tested: NodeId | None = None
+    self_tests: SelfTests = field(default_factory=SelfTests)
     tests: tuple[int, ...] = ()
 
     def service_of(self, server: NodeId) -> str | None:
         """The short name of a server's service, if its latest isolation or confirmation names one."""
-        events = (self.isolations.get(server, {}), self.confirmations.get(server, {}))
-        return next((str(data["service"]) for data in events if "service" in data), None)
+        latest = filter(None, (self.isolations.get(server), self.confirmations.get(server)))
+        return next((service for data in latest if (service := data.get("service")) is not None), None)
 
     def extended(self, events: Sequence[Recorded]) -> Self:
         """Return the index with those of these events that it has not read yet."""
@@ -55,31 +56,30 @@ class EventIndex:
             return self
         isolations = dict(self.isolations)
         confirmations = dict(self.confirmations)
-        tested, tests = self.tested, self.tests
-        for seq, event in ((recorded.seq, recorded.event) for recorded in new):
-            if event.kind is E.PROBE_INTENDED and "node" in event.data:
-                tested, tests = event.data["node"], ()
-            elif event.kind is E.PROBE_ENDED:
-                tested = None
-            elif tested is not None and event.data.get("node") == tested:
-                tests += (seq,)
-            if event.kind is E.ISOLATION_INTENDED:
-                _put_last(isolations, event.data["node"], _with_first_reason(event.data, isolations))
-            elif event.kind is E.GRAVITY_WELL_CONFIRMED:
-                _put_last(confirmations, str(event.data["subject"]), event.data)
+        self_tests = self.self_tests
+        tests = self.tests
+        for recorded in new:
+            event = recorded.event
+            self_tests = self_tests.after(event)
+            if self_tests.probe_of(event.node) is not None:
+                tests = () if event.kind is E.PROBE_INTENDED else (*tests, recorded.seq)
+            if is_a(event, ev.IsolationIntended):
+                _put_last(isolations, event.node, _with_first_reason(event.data, isolations.get(event.node)))
+            elif is_a(event, ev.GravityWellConfirmed):
+                _put_last(confirmations, event.subject, event.data)
         changes = [*self.changes, *(recorded for recorded in new if shown_kind(recorded.event) in CHANGES)]
-        return type(self)(new[-1].seq, isolations, confirmations, changes[-CHANGES_CONSIDERED:], tested, tests)
+        return type(self)(new[-1].seq, isolations, confirmations, changes[-CHANGES_CONSIDERED:], self_tests, tests)
 
 
-def _with_first_reason(data: Mapping[str, Any], isolations: _Latest) -> Mapping[str, Any]:
+def _with_first_reason(step: ev.IsolationIntended, first: ev.IsolationIntended | None) -> ev.IsolationIntended:
     """A further step of an isolation keeps the reason of the first one, since a low weight hides the fault."""
-    first = isolations.get(data["node"]) if data.get("is_next_step") else None
-    if not first:
-        return data
-    return {**data, **{name: first[name] for name in first.keys() & {"reason", "components", "instead_of"}}}
+    if first is None or not step.get("is_next_step"):
+        return step
+    instead_of = first.get("instead_of") or step.get("instead_of")
+    return {**step, "reason": first["reason"], "components": first["components"], "instead_of": instead_of}
 
 
-def _put_last(latest: _Latest, subject: str, data: Mapping[str, Any]) -> None:
+def _put_last[F](latest: dict[str, F], subject: str, data: F) -> None:
     latest.pop(subject, None)
     latest[subject] = data
     if len(latest) > SUBJECTS_MAX:

@@ -10,11 +10,9 @@ from controller.views.status.daemon_status import DaemonStatus, declared_paramet
 from controller.views.status.problem_summary import HELD_BACK_S
 from controller.views.status.server_texts import why_idle
 from state.journal.records import Trial
-from state.machine.event import EventKind
 from state.nodes.isolation import Mode
 
 TRIALS_LISTED = 5
-_STEPS = (EventKind.TRIAL_STARTED, EventKind.TRIAL_STEERED)
 
 
 def explained_parameter(status: DaemonStatus, name: str) -> ExplainedParameterFields | None:
@@ -22,13 +20,10 @@ def explained_parameter(status: DaemonStatus, name: str) -> ExplainedParameterFi
     fields = next((fields for fields in declared_parameters(status) if fields["name"] == name), None)
     if fields is None:
         return None
-    events = [recorded.event for recorded in list(status.record.events)]
-    # A search may move a parameter and take that back, so its last step alone does not say what it has tried.
-    steps = (event.data for event in events if event.kind in _STEPS)
-    numbers = {step["trial"] for step in steps if step["from"].get(name) != step["to"].get(name)}
-    trials = [trial for trial in reported_trials(events, status.record) if trial["trial"] in numbers]
+    past = status.record.past().trials
+    trials = [trial for trial in reported_trials(past, status.record) if name in past.moved[trial["trial"]]]
     trial = _open_trial(status, name)
-    is_on_trial = trial is not None and trial.number in numbers
+    is_on_trial = trial is not None and name in past.moved.get(trial.number, ())
     if trial is not None and is_on_trial and fields["usual"] is None:
         tuned = status.durable.tuned.get(name)
         previous = trial.previous.get(name)

@@ -261,9 +261,7 @@ def _between(
     changes = (change for change in in_time if shown_kind(change.event) in kinds)
     if services:
         changes = (
-            change
-            for change in changes
-            if not (node := change.event.data.get("node")) or status.service_of(node) in services
+            change for change in changes if not (node := change.event.node) or status.service_of(node) in services
         )
     return dated_events([*islice(changes, EVENTS_MAX)][::-1], status.calendar)
 

@@ -12,6 +12,7 @@ from controller.views.status.controller_texts import cause_in_cluster, controlle
 from controller.views.status.daemon_status import DaemonStatus
 from controller.views.status.server_texts import ServerTexts
 from controller.views.status.service_problems import service_problem
+from state.machine import event_fields as ev
 from state.machine.event import Event, EventKind
 from state.nodes.guards.guards import Guard
 from state.problems.problem import Condition, Problem, ProblemStage, SubjectKind, Wait
@@ -82,12 +83,12 @@ def wording(status: DaemonStatus, conditions: Sequence[Condition]) -> Wording:
     return replace(server_wording, to_do=shared_cause(groups), likely_cause=cause, server="")
 
 
-def event_data(status: DaemonStatus, problem: Problem) -> dict[str, object]:
+def event_data(status: DaemonStatus, problem: Problem) -> ev.OfProblem:
     """Return what the journal records of a change. An end has the alert with which its problem began."""
     condition = problem.condition
     has_ended = problem.stage is ProblemStage.ENDED
     alert = by_name()[problem.opened_as if has_ended else condition.alert]
-    data: dict[str, object] = {
+    data: ev.OfProblem = {
         "problem": condition.key,
         "about": condition.subject,
         "about_kind": condition.kind.value,
@@ -106,7 +107,7 @@ def event_data(status: DaemonStatus, problem: Problem) -> dict[str, object]:
     return data
 
 
-def opening_events(status: DaemonStatus, problems: Iterable[Problem]) -> Iterator[Event]:
+def opening_events(status: DaemonStatus, problems: Iterable[Problem]) -> Iterator[Event[ev.OfProblem]]:
     """Yield an event for each open problem. It has a text only while the first alert applies."""
     for problem in problems:
         if problem.opened_as:

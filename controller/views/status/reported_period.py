@@ -4,7 +4,7 @@ from collections import defaultdict
 from collections.abc import Callable, Iterable
 from functools import cache
 
-from controller.views.report.problem_history import problems_in
+from controller.views.history.history import History
 from controller.views.report.reported_trials import reported_trials
 from controller.views.status.daemon_status import DaemonStatus
 from controller.views.status.problem_texts import opening_events
@@ -13,7 +13,7 @@ from metrics.spared_estimate import ENDS, PREFIX
 from metrics.store.rollups import NS_PER_S
 from metrics.store.sqlite import SqliteStore
 from state.journal.journal import Journal
-from state.machine.event import Event, EventKind
+from state.machine.event import Event
 from state.problems.problem import Problem
 
 REUSED_S = 10.0  # for which the period is not moved on, unless an event happens
@@ -24,7 +24,7 @@ class ReportedPeriod:
 
     Attributes:
         from_s, since: the start of the period, as plant time and as ISO 8601; None if it has no time of day.
-        events: by service, those about its servers.
+        histories: by service, that of its servers.
         zone_shifts: the events that have begun one, in any service.
         problems: those that were reported, with the present `problems` that have begun before the period.
         trials: those of parameters that have begun in the period.
@@ -47,10 +47,13 @@ class ReportedPeriod:
         self.since = max(status.calendar.iso(at_s) or "" for at_s in (self.from_s, first_s)) or None
         events = [entry.event for entry in journal.entries(journal.first_seq_from(self.from_s))]
         service_of = _services_of_servers(status, events)
-        self.events = _by_service(status, events, service_of)
-        self.zone_shifts = [event for event in events if event.kind is EventKind.ZONE_SHIFT_STARTED]
-        self.problems = problems_in(events, opening_events(status, problems))
-        self.trials = reported_trials(events, status.record)
+        self.histories = _by_service(status, events, service_of)
+        whole = History.of(event for event in events if not event.subject)
+        for event in opening_events(status, problems):  # their beginnings may be older than the period
+            whole.problems.apply(event, is_recorded=False)
+        self.zone_shifts = whole.zone_shifts
+        self.problems = whole.problems.all
+        self.trials = reported_trials(whole.trials, status.record)
         self.series = defaultdict[str, list[str]](list)
         for name in store.series(PREFIX, endings=(*ENDS, SERIES_END), from_ns=round(self.from_s * NS_PER_S)):
             self.series[service_of(name.removeprefix(PREFIX).rpartition(".")[0])].append(name)
@@ -65,23 +68,21 @@ def _services_of_servers(status: DaemonStatus, events: Iterable[Event]) -> Calla
     listed = () if status.view is None else status.view.topology.index
     departed: dict[str, str] = {}
     for event in events:
-        node = event.data.get("node") or event.data.get("subject")
-        if node and node not in listed and event.data.get("service"):
-            departed[node] = event.data["service"]
+        if event.subject and event.subject not in listed and event.service:
+            departed[event.subject] = event.service
     return cache(lambda node: departed.get(node) or status.service_of(node))
 
 
 def _by_service(
     status: DaemonStatus, events: Iterable[Event], service_of: Callable[[str], str]
-) -> dict[str, list[Event]]:
+) -> defaultdict[str, History]:
     groups = set(status.view.topology.clusters).difference(status.view.topology.nodes) if status.view else ()
-    by_service = defaultdict[str, list[Event]](list)
+    by_service = defaultdict[str, History](History)
     server_of_action: dict[str, str] = {}  # the balancer's answer to an action has only its key
     for event in events:
-        data = event.data
-        node = str(data.get("node") or data.get("subject") or server_of_action.get(data.get("key", ""), ""))
-        if data.get("key"):
-            server_of_action[data["key"]] = node
+        node = event.subject or server_of_action.get(event.key, "")
+        if event.key:
+            server_of_action[event.key] = node
         if node not in groups:
-            by_service[service_of(node)].append(event)
+            by_service[service_of(node)].apply(event)
     return by_service

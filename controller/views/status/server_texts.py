@@ -32,7 +32,8 @@ from metrics.shell_text import iace_command, with_name
 from state.governor_inputs import NodeView
 from state.journal.records import POLICY
 from state.journal.repair_records import UNDER_WAY
-from state.machine.event import EventKind
+from state.machine import event_fields as ev
+from state.machine.event_fields import only
 from state.nodes.guards.guards import SAFETY_GUARDS, WATCHING_GUARDS, Guard, Kind
 from state.nodes.isolation import Mode
 from state.status import HELD_OUT, ServerState
@@ -91,7 +92,7 @@ class ServerTexts:
         self.evidence = view.findings.reason(index)
         self.note: BalancerNote | None = view.balancer_note(index)
         is_held_out = self.state in HELD_OUT
-        self.isolation: Mapping[str, Any] = status.isolations.get(self.name, {}) if is_held_out else {}
+        self.isolation = status.isolations.get(self.name) if is_held_out else None
         self._fields = _Fields(self)
         self.remaining = view.findings.remaining_requests(index) or view.findings.first_remaining_requests(index)
         if self.remaining is not None and self.state is ServerState.ISOLATED:
@@ -120,6 +121,8 @@ class ServerTexts:
     def limited_by(self) -> str | None:
         """The limit because of which it has a lower weight instead of a drain, in words."""
         if self.state is not ServerState.REDUCED:
+            return None
+        if self.isolation is None:
             return None
         if "target_share" in self.isolation:
             return lack_of_room(self.isolation)
@@ -184,11 +187,11 @@ class ServerTexts:
         return self.text(texts()["status_clauses"][name])
 
     @cached_property
-    def early_return(self) -> Mapping[str, Any]:
+    def early_return(self) -> ev.ReturnDetails:
         """The data of the event by which it got its weight back without a recovery; empty if it has not."""
         changes = reversed(self.status.changes) if self.server.was_reduced else ()
-        events = (change.event for _, change in changes if change.event.kind is EventKind.RESTORATION_INTENDED)
-        latest = next((event.data for event in events if event.data["node"] == self.name), {})
+        events = only((change.event for _, change in changes), ev.RestorationIntended)
+        latest = next((event.data for event in events if event.node == self.name), ev.ReturnDetails())
         return latest if latest.get("outage") else {}
 
     @property

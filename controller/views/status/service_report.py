@@ -15,19 +15,21 @@ from controller.views.answers.service_report import (
     WouldIsolateFields,
     ZoneShiftFields,
 )
-from controller.views.report.isolation_history import Isolation, IsolationHistory
-from controller.views.report.repair_history import repairs_in, step_results
+from controller.views.history.history import History
+from controller.views.history.isolations import Isolation
+from controller.views.history.repairs import step_results
 from controller.views.report.request_totals import servers_with_totals, spared_range, stored_totals, totals_fields
-from controller.views.report.timeline import kept_in_service, undone_isolations
 from controller.views.status.daemon_status import DaemonStatus, Idleness
+from controller.views.status.isolation_review import kept_in_service, undone_isolations
 from controller.views.status.reported_period import ReportedPeriod
 from controller.views.telemetry.counters import SERIES_END
 from metrics.spared_estimate import PREFIX
 from metrics.store.rollups import Aggregate, Reader
 from metrics.store.writer import NS_PER_S
-from state.journal.incidents import IncidentHistory, ServerIncident
+from state.journal.incidents import ServerIncident
 from state.journal.repetitions import repetitions_in
-from state.machine.event import Event, EventKind
+from state.machine import event_fields as ev
+from state.machine.event import Event
 from state.nodes.isolation import Mode
 
 HEALTHY_MAX = 5.0  # with fewer avoidable bad requests an isolation counts as needless, as for `fleet.bad_min`
@@ -41,17 +43,16 @@ def service_report(status: DaemonStatus, service: str, store: Reader, period: Re
     """The report on a service, from the telemetry and the events of a period."""
     iso = status.calendar.iso
     from_s = period.from_s
-    server_events = period.events.get(service, [])
     series = period.series.get(service, [])
-    history = IsolationHistory.of(server_events)
-    isolations = [isolation for isolation in history.isolations if isolation.had_effect]
-    incidents = IncidentHistory.of(server_events).incidents
+    history = period.histories.get(service) or History()
+    isolations = [isolation for isolation in history.isolations.all if isolation.had_effect]
+    incidents = history.incidents.all
     totals = {node: stored_totals(store, node, from_s, status.now_s) for node in servers_with_totals(series)}
     avoided = {node: round(total.spared, 1) for node, total in totals.items()}
     repetitions = repetitions_in(incidents, lambda _: service, status.calendar.unix_s, status.now_s, utc_offset_s)
     samples = _samples_by_server(store, series, from_s, status.now_s)
-    would_isolate = _would_isolate(status, samples, server_events)
-    known_bad = status.decided.confirmed.union(isolation.node for isolation in history.isolations)
+    would_isolate = _would_isolate(status, samples, history)
+    known_bad = status.decided.confirmed.union(isolation.node for isolation in history.isolations.all)
     report: ServiceActions = {
         "totals": totals_fields(len(incidents), totals, (isolation.node for isolation in isolations)),
         "only_observes": status.decided.services[service].mode is not Mode.ACT or status.idleness in _NOT_ALLOWED,
@@ -62,7 +63,7 @@ def service_report(status: DaemonStatus, service: str, store: Reader, period: Re
             if requests
         ],
         "undone": undone_isolations(history),
-        "kept_in_service": kept_in_service(server_events, history, iso),
+        "kept_in_service": kept_in_service(history, iso),
         "avoidable_requests": round(sum(server["requests"] for server in would_isolate), 1),
         "would_isolate": would_isolate,
         "healthy": [
@@ -86,12 +87,14 @@ def service_report(status: DaemonStatus, service: str, store: Reader, period: Re
             for repetition in repetitions
         ],
     }
-    if repairs := repairs_in(server_events):
+    if repairs := history.repairs.all:
         report["repairs"] = step_results(repairs, status.now_s)
     return report
 
 
-def _zone_shifts(status: DaemonStatus, service: str, events: Iterable[Event]) -> list[ZoneShiftFields]:
+def _zone_shifts(
+    status: DaemonStatus, service: str, events: Iterable[Event[ev.ZoneShiftStarted]]
+) -> list[ZoneShiftFields]:
     """The zones that the requests of a service were moved away from."""
     zones: list[ZoneShiftFields] = []
     for event in events:
@@ -103,15 +106,11 @@ def _zone_shifts(status: DaemonStatus, service: str, events: Iterable[Event]) ->
 
 
 def _would_isolate(
-    status: DaemonStatus, samples_by_server: Iterable[tuple[str, Samples]], events: Iterable[Event]
+    status: DaemonStatus, samples_by_server: Iterable[tuple[str, Samples]], history: History
 ) -> list[WouldIsolateFields]:
     """The bad servers that stayed in service for a time, those with the most avoidable requests first."""
-    reasons: dict[str, str] = {}
-    found_s: dict[str, float] = {}
-    for event in events:
-        if event.kind is EventKind.GRAVITY_WELL_CONFIRMED:
-            reasons[event.data["subject"]] = str(event.data["reason"])
-            found_s.setdefault(event.data["subject"], event.at_s)
+    reasons = {subject: events[-1].reason for subject, events in history.confirmations.items()}
+    found_s = {subject: events[0].at_s for subject, events in history.confirmations.items()}
     servers: list[WouldIsolateFields] = []
     for node, samples in samples_by_server:
         if not samples:

@@ -2,7 +2,6 @@
 
 import math
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from typing import Any
 
 import numpy as np
 
@@ -15,7 +14,9 @@ from controller.views.status.problem_summary import kpi_fields
 from metrics.kpi import Kpi
 from metrics.number_text import percent, quantity
 from metrics.parameters import PARAMETER_BOUNDS
-from state.machine.event import EventKind as E
+from state.machine import event_fields as ev
+from state.machine.event import Event, EventKind as E
+from state.machine.event_fields import is_a
 from state.status import ServerState
 
 EVENTS_LISTED = 4
@@ -67,23 +68,28 @@ def explained_term(status: DaemonStatus, term: Term, catalogue: Mapping[str, Kpi
 
 def _latest_trial(events: Sequence[Recorded], term: Term) -> list[Recorded]:
     """The events of the latest trial that concerns a term, and a later end of healing."""
-    steps = (E.TRIAL_STARTED, E.TRIAL_STEERED)
-    started = [recorded for recorded in events if recorded.event.kind in steps and _concerns(recorded.event.data, term)]
-    number = started[-1].event.data["trial"] if started else -1
-    since = next((recorded.seq for recorded in started if recorded.event.data["trial"] == number), 0)
+    steps = [
+        (recorded.seq, recorded.event.data["trial"])
+        for recorded in events
+        if is_a(recorded.event, ev.TrialStep) and _concerns(recorded.event, term)
+    ]
+    number = steps[-1][1] if steps else -1
+    since = next((seq for seq, trial in steps if trial == number), 0)
     later = [recorded for recorded in events if recorded.seq >= since]
     ends = [recorded for recorded in later if recorded.event.kind in (E.HEALING_EXHAUSTED, E.HEALING_REVIEWED)]
     kinds = TRIALS | {E.TRIAL_ROLLED_BACK}
     return [
-        recorded for recorded in later if recorded.event.kind in kinds and recorded.event.data.get("trial") == number
+        recorded
+        for recorded in later
+        if recorded.event.kind in kinds and is_a(recorded.event, ev.OfTrial) and recorded.event.data["trial"] == number
     ] + ends[-1:]
 
 
-def _concerns(trial: Mapping[str, Any], term: Term) -> bool:
+def _concerns(step: Event[ev.TrialStep], term: Term) -> bool:
     """Whether a trial has changed a parameter of the term, or was needed by the KPI that the term stands for."""
-    if any(trial["from"].get(name) != trial["to"].get(name) for name in term.parameters):
+    if any(step.data["from"].get(name) != step.data["to"].get(name) for name in term.parameters):
         return True
-    diagnosis = trial.get("diagnosis") or {}
+    diagnosis = step.data.get("diagnosis", {}) if is_a(step, ev.TrialStarted) else {}
     return not {*diagnosis.get("breached", ()), *diagnosis.get("heading", ())}.isdisjoint(term.healed_kpis)
 
 

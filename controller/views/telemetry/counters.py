@@ -14,8 +14,10 @@ import numpy as np
 
 from controller.config.settings import Config
 from controller.runtime.clock import Clock
-from controller.views.report.isolation_history import Isolation, IsolationHistory
-from controller.views.report.repair_history import OUTCOMES, outcome_of
+from controller.views.history import trials
+from controller.views.history.history import History
+from controller.views.history.isolations import Isolation
+from controller.views.history.repairs import OUTCOMES, outcome_of
 from metrics.assessment import Assessment
 from metrics.errors import PlantUnavailableError
 from metrics.export.snapshot import Durations
@@ -24,7 +26,9 @@ from metrics.parameters import PARAMETER_BOUNDS
 from metrics.spared_estimate import SparedEstimate
 from state.action import Refusal
 from state.journal.records import POLICY
+from state.machine import event_fields as ev
 from state.machine.event import Event, EventKind
+from state.machine.event_fields import is_a
 from state.nodes.guards.guards import SAFETY_GUARDS, WATCHING_GUARDS, Guard
 
 BOUNDS_S = (0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0)
@@ -33,11 +37,8 @@ TRANSACTIONS_MAX = 1e15  # per tick: a higher value is invalid and would dominat
 OPERATOR = "operator"  # the reason for an isolation by an operator
 REPAIR = "repair"  # the reason for a drain that only a repair has needed
 REASONS: Mapping[str, str] = {"h": "coherence", "q": "direction", "k": "service"}  # docs/reference/model.md section 3
-TRIAL_OUTCOMES: Mapping[EventKind, str] = {
-    EventKind.TRIAL_KEPT: "kept",
-    EventKind.TRIAL_ROLLED_BACK: "rolled_back",
-    EventKind.ROLLBACK_FAILED: "rollback_failed",
-}
+# A rollback that completes late has counted as a failed one.
+TRIAL_OUTCOMES = {kind: name for kind, name in trials.OUTCOMES.items() if kind is not EventKind.ROLLBACK_COMPLETED}
 _TRANSACTIONS = {"committed": "commits", "retried": "retries", "shed": "shed", "invalid": "invalid"}
 
 
@@ -96,8 +97,7 @@ class Meter:
         self.plant_up: bool | None = None
         self.tick_interval_s: float | None = None
         self.tick_lag_s: float | None = None
-        self._history = IsolationHistory(keeps_past=False)
-        self._tried: tuple[str, ...] = ()
+        self._history = History(keeps_past=False)
 
     def declare(self, config: Config) -> None:
         """Start the counters whose labels depend on the kind of system."""
@@ -139,34 +139,30 @@ class Meter:
     def event(self, event: Event) -> None:
         """Update the counters for an event."""
         self._is_plant_lost |= event.kind is EventKind.PLANT_LOST
-        isolation = self._history.apply(event)
+        isolation = self._history.apply(event).isolation
         self.avoidable.update(event, isolation)
-        data = event.data
-        if outcome := outcome_of(event):
-            key = (str(data["step"]), outcome.value)
+        if (is_a(event, ev.RepairJudged) or is_a(event, ev.RepairAbandoned)) and (outcome := outcome_of(event)):
+            key = (str(event.data["step"]), outcome.value)
             self.repairs[key] = self.repairs.get(key, 0) + 1
-        match event.kind:
-            case EventKind.ISOLATION_VERIFIED if data.get("weight_share"):
-                self.reductions += 1
-            case EventKind.ISOLATION_VERIFIED:
-                reason = _reason_label(isolation)
-                self.isolations[reason] = self.isolations.get(reason, 0) + 1
-            case EventKind.RESTORATION_VERIFIED:
-                self.restorations += 1
-            case EventKind.ISOLATION_BLOCKED:
-                guard = str(data["guard"])
-                self.blocked[guard] = self.blocked.get(guard, 0) + 1
-            case EventKind.TRIAL_STARTED:
-                self._tried = _changed(data["from"], data["to"])
-            case EventKind.TRIAL_STEERED:
-                self._tried = tuple(dict.fromkeys((*self._tried, *_changed(data["from"], data["to"]))))
-            case EventKind.TRIAL_KEPT | EventKind.TRIAL_ROLLED_BACK | EventKind.ROLLBACK_FAILED:
-                self.trials_ended[TRIAL_OUTCOMES[event.kind]] += 1
-                for name in self._tried:
-                    key = (name, TRIAL_OUTCOMES[event.kind])  # a reload may have declared the parameter
-                    self.trials[key] = self.trials.get(key, 0) + 1
-            case _:
-                pass
+        elif is_a(event, ev.IsolationVerified) and event.data.get("weight_share"):
+            self.reductions += 1
+        elif event.kind is EventKind.ISOLATION_VERIFIED:
+            reason = _reason_label(isolation)
+            self.isolations[reason] = self.isolations.get(reason, 0) + 1
+        elif event.kind is EventKind.RESTORATION_VERIFIED:
+            self.restorations += 1
+        elif is_a(event, ev.IsolationBlocked):
+            guard = str(event.data["guard"])
+            self.blocked[guard] = self.blocked.get(guard, 0) + 1
+        elif is_a(event, ev.OfTrial) and event.kind in TRIAL_OUTCOMES:
+            self._count_trial(event.data["trial"], TRIAL_OUTCOMES[event.kind])
+        elif event.kind is EventKind.SNAPSHOT:
+            self._history.incidents.forget_before(event.at_s)
+
+    def _count_trial(self, number: int, outcome: str) -> None:
+        self.trials_ended[outcome] += 1
+        for name in sorted(self._history.trials.moved.get(number, ())):
+            self.trials[name, outcome] = self.trials.get((name, outcome), 0) + 1  # a reload may have declared it
 
     @contextmanager
     def calling(self, clock: Clock) -> Iterator[None]:
@@ -215,7 +211,7 @@ def _reason_label(isolation: Isolation | None) -> str:
     return (fault_label(step.intent) or REPAIR) if step.by == POLICY else OPERATOR
 
 
-def fault_label(intent: Mapping[str, object]) -> str:
+def fault_label(intent: ev.IsolationIntended) -> str:
     """The fault for which a server was isolated, by the data of that event; "" if it was only for a repair."""
     is_for_repair = "for_repair_of" in intent or intent.get("cause") == REPAIR
     return "" if is_for_repair else heaviest(intent.get("components"))
@@ -231,12 +227,6 @@ def heaviest(components: object) -> str:
     sizes = {name: abs(float(value)) for name, value in components.items()}
     worst = max(sizes, key=sizes.__getitem__, default="unknown")
     return REASONS.get(worst, worst)
-
-
-def _changed(old: object, new: object) -> tuple[str, ...]:
-    if not isinstance(old, Mapping) or not isinstance(new, Mapping):
-        return ()
-    return tuple(name for name in new if old.get(name) != new.get(name))
 
 
 SERIES_END = ".avoidable"  # of the series in the telemetry store: "node.<id>.avoidable", requests in each tick
@@ -271,7 +261,7 @@ class AvoidableRequests:
     def update(self, event: Event, isolation: Isolation | None) -> None:
         """Stop counting at a server that has recovered or is out, and count what the event's `isolation` avoids."""
         if event.kind in _ENDS:
-            self._would_be_out.discard(str(event.data.get("node") or event.data.get("subject")))
+            self._would_be_out.discard(event.subject)
         if isolation is not None:
             self.spared.note(isolation.outcome)
 

@@ -31,7 +31,9 @@ from state.exit_codes import PhaseVerdict
 from state.governor_inputs import NodeView, view_nodes
 from state.journal.records import POLICY, DurableState, ProposalStatus
 from state.journal.repair_records import OUT_OF_SERVICE
+from state.machine import event_fields as ev
 from state.machine.event import BEFORE_GOVERNING, EventKind, Phase
+from state.machine.event_fields import is_a
 from state.nodes.guards.guards import SAFETY_GUARDS
 from state.status import HELD_OUT, Status
 
@@ -125,14 +127,14 @@ class _Deferred[Item](Sequence[Item]):
         return len(self._samples)
 
 
-def _latest_isolations(record: RunRecord, nodes: Collection[str]) -> dict[str, Mapping[str, Any]]:
+def _latest_isolations(record: RunRecord, nodes: Collection[str]) -> dict[str, ev.IsolationIntended]:
     """The data of these nodes' latest isolations, if the events are still in memory; no older event is read."""
-    latest: dict[str, Mapping[str, Any]] = {}
-    missing, intended = set(nodes), EventKind.ISOLATION_INTENDED
+    latest: dict[str, ev.IsolationIntended] = {}
+    missing = set(nodes)
     for recorded in reversed(record.events):
         if not missing:
             break
-        if recorded.event.kind is intended and (node := recorded.event.data["node"]) in missing:
+        if is_a(recorded.event, ev.IsolationIntended) and (node := recorded.event.data["node"]) in missing:
             latest[node] = recorded.event.data
             missing.remove(node)
     return latest

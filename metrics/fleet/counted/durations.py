@@ -30,7 +30,9 @@ STEADY_S, QUICK_SECOND_S = 20.0, 10.0  # slow seconds that no single client caus
 def alike_up_to_ms(usual_ms: PerNode, times: PerNode = SLOWER_TIMES, tolerated_ms: PerNode = 0.0) -> Floats:
     """A multiple of the usual duration, or more if counters could not show that difference, or if it is tolerated."""
     margin_ms = np.maximum(tolerated_ms, RESOLUTION_MS)
-    limit_ms = np.maximum(times * usual_ms, usual_ms + margin_ms)
+    by_ratio_ms = times * usual_ms
+    by_margin_ms = usual_ms + margin_ms
+    limit_ms = np.maximum(by_ratio_ms, by_margin_ms)
     return np.asarray(limit_ms)
 
 

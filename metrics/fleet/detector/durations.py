@@ -149,7 +149,8 @@ class Durations(PerServerArrays):
         """Limit the evidence of an interval by how rarely the peers have such a slow one."""
         intervals = sum_of_others(self._scatter.weight * trust, group)
         outliers = sums_of_peers(self._outliers * trust, group) if has_any(self._outliers) else 0.0
-        surprise = np.log(np.maximum(FAULTY_SHARE * (intervals + 1.0) / (outliers + WEIGHT_MIN), 1.0))
+        likelihood_ratio = FAULTY_SHARE * (intervals + 1.0) / (outliers + WEIGHT_MIN)
+        surprise = np.log(np.maximum(likelihood_ratio, 1.0))
         lowest = -np.maximum(surprise, REQUEST_NATS_MAX)
         highest = np.minimum(surprise, REQUEST_NATS_MAX * timed)
         return np.asarray(clipped(nats, lowest, highest))

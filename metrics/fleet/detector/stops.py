@@ -48,7 +48,9 @@ class Stops(PerServerArrays):
                 self._total_s[server] += length_s
                 self._calm_s[server] = 0.0
             nats += stops * self._nats_per_stop(interval, is_peer)
-        return np.asarray(nats - np.maximum(self._calm_s - OVER_S, 0.0))
+        overtime_s = self._calm_s - OVER_S
+        faded_nats: Floats = np.maximum(overtime_s, 0.0)
+        return np.asarray(nats - faded_nats)
 
     def _nats_per_stop(self, interval: Interval, is_peer: Bools | np.bool_) -> Floats:
         group = interval.group

@@ -108,7 +108,8 @@ def _is_proxy(sender: Integers, server: Integers, group: Indices, latest: Latest
     in_group = _occurrences(sender ^ salt[server], (sample.take(peers, axis=1) & bits) ^ salt[peers])
     at_peers = in_group - ((sample.take(server, axis=1) & bits) == sender).sum(axis=0)
     peers_requests = (np.bincount(group, sizes)[group] - sizes)[server]
-    return np.asarray((at_peers > 1) & (at_peers >= PROXY_SHARE * peers_requests))
+    is_large_part = at_peers >= PROXY_SHARE * peers_requests
+    return np.asarray((at_peers > 1) & is_large_part)
 
 
 def _occurrences(numbers: Integers, values: Integers) -> Indices:

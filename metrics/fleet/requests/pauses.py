@@ -37,7 +37,8 @@ class Pauses(PerServerArrays):
         last = by_server.ends[answering] - 1
         first = last + 1 - by_server.counts[answering]
         at_s = requests.at_s[by_server.order]
-        took_s = np.fmax(requests.took_ms[by_server.order], 0.0) / 1000.0
+        took_ms = requests.took_ms[by_server.order]
+        took_s = np.fmax(took_ms, 0.0) / 1000.0
         gap_s = at_s - shifted(at_s, first, from_s - self.starts.idle_s[answering])
 
         is_sudden = shifted(took_s, first, self._last_took_s[answering]) < BRIEF_SHARE * gap_s

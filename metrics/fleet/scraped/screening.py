@@ -24,7 +24,9 @@ def surplus(bad: Floats, total: Floats, group: Indices, worse_by: PerNode, windo
     peers_bad, peers_total = (sum_of_others(counts.ravel(), peers).reshape(counts.shape) for counts in (bad, total))
     share = np.minimum(peers_bad / np.maximum(peers_total, 1.0), 1.0)
     usual = total * share
-    least = np.minimum(WORSE_PART * worse_by * total, np.maximum(usual / 2.0, ROUTE_RATE * window_s))
+    by_share = WORSE_PART * worse_by * total
+    by_route = np.maximum(usual / 2.0, ROUTE_RATE * window_s)
+    least = np.minimum(by_share, by_route)
     by_chance = NOISE_DEVIATIONS * np.sqrt(usual * (1.0 - share) + 1.0)
     return np.asarray((bad - usual) * (peers_total > 0.0) / np.maximum(least, by_chance))
 

@@ -103,7 +103,9 @@ class Periods:
         distance = np.maximum(QUIETER_WEIGHT * np.log(busier), -np.log(busier))
         is_similar = distance <= distance.min() + SIMILAR_LOAD
         measured_ms = time_ms[is_known][is_similar]
-        expected_ms = measured_ms * np.maximum(busier[is_similar], 1.0)
+        load_ratios = busier[is_similar]
+        load_ratios = np.maximum(load_ratios, 1.0)
+        expected_ms = measured_ms * load_ratios
         chosen = expected_ms.argsort()[int(USUAL_QUANTILE * (len(expected_ms) - 1))]
         return UsualTimes(expected_ms.item(chosen), measured_ms.item(chosen))
 

@@ -17,7 +17,7 @@ from metrics.fleet.common_causes import SERVERS_MIN, Attribute
 from metrics.observation import Cordon, NodeId, Placement
 from state.governor_inputs import Draft, NodeView
 from state.journal.records import POLICY, Actor, BadHost, DurableState
-from state.machine.event import EventKind
+from state.machine import event_fields as ev
 from state.nodes.actions import zones
 from state.nodes.evidence.evidence import Evidence
 from state.nodes.isolation import IsolationPolicy, Mode, ServicePolicies, lasting_ticks
@@ -48,12 +48,12 @@ def may_cordon(state: DurableState, policy: IsolationPolicy) -> bool:
 
 def cordon(draft: Draft, host: str, policy: IsolationPolicy, actor: Actor) -> None:
     """Start the cordon of a bad host."""
-    draft.record(EventKind.CORDON_INTENDED, host=host, by=actor, until_s=draft.now_s + policy.bad_host_s)
+    draft.record(ev.CordonIntended, host=host, by=actor, until_s=draft.now_s + policy.bad_host_s)
 
 
 def clear(draft: Draft, host: str, reason: str, *, left_alone_by: Actor | None = None) -> None:
     """Stop avoiding a host, and end its cordon. With `left_alone_by` it is not taken for bad again soon."""
-    draft.record(EventKind.HOST_CLEARED, host=host, reason=reason)
+    draft.record(ev.HostCleared, host=host, reason=reason)
     if left_alone_by is not None:
         zones.leave_alone(draft, host, reason, left_alone_by)
 
@@ -83,7 +83,7 @@ class BadHosts:
             elif self._has_recovered(host, record):
                 clear(draft, host, "its pods are healthy again")
             elif record.cordoned_by and cordon is Cordon.OURS and not record.is_cordoned:
-                draft.record(EventKind.CORDON_VERIFIED, host=host, until_s=record.until_s)
+                draft.record(ev.CordonVerified, host=host, until_s=record.until_s)
 
     def propose(self) -> None:
         """Record new bad hosts, and cordon the known ones or ask for that."""
@@ -92,7 +92,7 @@ class BadHosts:
             servers = sorted({*present, *(name for name, server in self.replaced.items() if server.host == host)})
             if host and host not in state.hosts and host not in state.exemptions and self._is_cause(host, servers):
                 self.draft.record(
-                    EventKind.HOST_FOUND_BAD,
+                    ev.HostFoundBad,
                     host=host,
                     service=self.view.topology.naming.short(self._service_of(present[0])),
                     reason=f"{len(servers)} of its pods became bad, unlike their peers on other nodes",
@@ -119,8 +119,9 @@ class BadHosts:
         if modes == {Mode.ACT} and host not in map(self._host_of, self._healthy_servers):
             cordon(self.draft, host, policy, POLICY)
         elif Mode.OBSERVE not in modes:
-            facts = {"service": record.service, "reason": record.reason, "until_s": record.until_s}
-            self.draft.record(EventKind.CORDON_REQUESTED, host=host, **facts)
+            self.draft.record(
+                ev.CordonRequested, host=host, service=record.service, reason=record.reason, until_s=record.until_s
+            )
 
     def _is_cause(self, host: str, servers: Sequence[NodeId]) -> bool:
         """Whether the services of these bad servers have no healthy one on the host, and mostly such elsewhere."""

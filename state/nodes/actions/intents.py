@@ -5,13 +5,14 @@ event to the journal before it carries out the action, so a restarted controller
 """
 
 import math
+from typing import Unpack
 
 from metrics.fleet.windows import WINDOW_SCRAPES
 from metrics.number_text import percent
 from state.action import IsolateNode, RestoreNode
-from state.governor_inputs import Draft, known
+from state.governor_inputs import Draft
 from state.journal.records import POLICY, Actor
-from state.machine.event import EventKind
+from state.machine import event_fields as ev
 from state.machine.return_causes import ReturnCause
 from state.nodes import isolation, reduction
 from state.nodes.actions import offences
@@ -50,7 +51,7 @@ def isolate(candidate: Candidate, benefit: EffectWatch) -> None:
     key = f"isolate-{draft.state.actions + 1}"
     reason = order.reason or _fault_text(candidate) or f"it {view.findings.symptom(index)}"
     draft.record(
-        EventKind.ISOLATION_INTENDED,
+        ev.IsolationIntended,
         key=key,
         node=node,
         cluster=view.topology.clusters[candidate.group],
@@ -64,15 +65,18 @@ def isolate(candidate: Candidate, benefit: EffectWatch) -> None:
         cause=candidate.origin.name.lower(),
         tokens=situation.budget.tokens,
         reason=reason,
-        **known(service=situation.part.journal_name or None, approved_by=order.approver),
-        **({} if planned is None else known(**planned._asdict())),
-        **known(to_backup=candidate.has_backup or None),
-        **known(replaces_first=candidate.replaces_first if candidate.is_replaceable else None),
-        **known(lacks_room=candidate.lacks_room or None),
-        **known(is_own_fault=situation.evidence.own_faults.is_proven(node) or None),
-        **known(for_repair_of=order.for_repair_of, was_starting=is_starting or None),
-        **known(is_excused=count.is_excused or None, relapses=count.relapses or None),
-        **({} if order.for_s is None else draft.on_clock(until=order.for_s)),
+        service=situation.part.journal_name or None,
+        approved_by=order.approver,
+        **(ev.LowerWeight() if planned is None else planned.to_fields()),
+        to_backup=candidate.has_backup or None,
+        replaces_first=candidate.replaces_first if candidate.is_replaceable else None,
+        lacks_room=candidate.lacks_room or None,
+        is_own_fault=situation.evidence.own_faults.is_proven(node) or None,
+        for_repair_of=order.for_repair_of,
+        was_starting=is_starting or None,
+        is_excused=count.is_excused or None,
+        relapses=count.relapses or None,
+        until_clock_s=draft.clock_in(order.for_s),
         **_figures_to_judge(candidate, benefit, is_next_step=is_next_step),
     )
     share = None if planned is None else planned.weight_share
@@ -84,26 +88,38 @@ def request_approval(candidate: Candidate) -> None:
     if candidate.server in candidate.state.requests:
         return
     candidate.situation.draft.record(
-        EventKind.ISOLATION_REQUESTED,
+        ev.IsolationRequested,
         node=candidate.server,
         service=candidate.situation.part.journal_name,
         cluster=candidate.view.topology.clusters[candidate.group],
         reason=_fault_text(candidate) or "",
         until_s=candidate.now_s + APPROVAL_MAX_S,
-        **known(weight_share=None if candidate.reduction is None else candidate.reduction.weight_share),
-        **known(to_backup=candidate.has_backup or None),
+        weight_share=None if candidate.reduction is None else candidate.reduction.weight_share,
+        to_backup=candidate.has_backup or None,
     )
 
 
 def restore(
-    draft: Draft, node: str, reason: str, actor: Actor = POLICY, *, cause: ReturnCause, **facts: object
+    draft: Draft,
+    node: str,
+    reason: str,
+    actor: Actor = POLICY,
+    *,
+    cause: ReturnCause,
+    **details: Unpack[ev.ReturnDetails],
 ) -> None:
-    """Start readmitting a node. `facts` become fields of the event; see `EffectWatch.share` and `EarlyReturn`."""
+    """Start readmitting a node. `details` become fields of the event; see `EffectWatch.share` and `EarlyReturn`."""
     key = f"restore-{draft.state.actions + 1}"
-    if node in draft.state.nodes:  # else the table of stages refuses the event
-        facts |= draft.state.nodes[node].reduction
+    record = draft.state.nodes.get(node)  # without one, the table of stages refuses the event
     draft.record(
-        EventKind.RESTORATION_INTENDED, key=key, node=node, reason=reason, by=actor, cause=cause.value, **facts
+        ev.RestorationIntended,
+        key=key,
+        node=node,
+        reason=reason,
+        by=actor,
+        cause=cause.value,
+        weight_share=None if record is None else record.weight_share,
+        **details,
     )
     draft.act(RestoreNode(key, node))
 
@@ -116,7 +132,7 @@ def _evidence_window_s(candidate: Candidate) -> float:
     return max(signal_window_s, WINDOW_SCRAPES[-1] * candidate.situation.evidence.tick_s)
 
 
-def _figures_to_judge(candidate: Candidate, benefit: EffectWatch, *, is_next_step: bool) -> dict[str, object]:
+def _figures_to_judge(candidate: Candidate, benefit: EffectWatch, *, is_next_step: bool) -> ev.FiguresBefore:
     """Return the figures that the journal needs to judge later whether the isolation has helped.
 
     A further step of a gradual drain keeps the figures of the first step. An isolation by an operator or for a repair
@@ -124,14 +140,19 @@ def _figures_to_judge(candidate: Candidate, benefit: EffectWatch, *, is_next_ste
     """
     if is_next_step:
         first = candidate.state.nodes[candidate.server]
-        shares = known(share_before=first.share_before, share_without=first.share_without)
-        return {**known(harm=first.harm, signals=first.signals), **shares, "is_next_step": True}
+        return {
+            "harm": first.harm,
+            "signals": first.signals,
+            "share_before": first.share_before,
+            "share_without": first.share_without,
+            "is_next_step": True,
+        }
     if candidate.order.actor != POLICY or candidate.origin is Origin.REPAIR:
         return {}
     draft = candidate.situation.draft
     figures = cluster_baseline.figures_to_judge(draft, candidate.view, candidate.index, candidate.policy)
     figures = figures or benefit.figures(draft, candidate.situation.part, candidate.index)
-    return {**known(harm=isolation.harm(candidate.view.findings, candidate.index)), **figures}
+    return {"harm": isolation.harm(candidate.view.findings, candidate.index), **figures}
 
 
 def _fault_text(candidate: Candidate) -> str | None:

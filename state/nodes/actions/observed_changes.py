@@ -8,7 +8,7 @@ from metrics.observation import NodeId
 from state.governor_inputs import Draft, NodeView
 from state.journal.moves import GONE
 from state.journal.records import NodeRecord
-from state.machine.event import EventKind
+from state.machine import event_fields as ev
 from state.machine.server_machine import LEAVING, Stage
 from state.nodes.actions import zones
 from state.nodes.actions.verification import BACK_IN_SERVICE, DRAINED_BY_OTHERS, REWEIGHTED
@@ -31,22 +31,22 @@ def _follow_held(draft: Draft, view: NodeView, node: NodeId) -> None:
     index = view.topology.index.get(node)
     if index is None:
         if node not in draft.state.nodes:  # else `readmission.py` keeps its offences for a while
-            draft.record(EventKind.NODE_FORGOTTEN, node=node, reason=GONE)
+            draft.record(ev.NodeForgotten, node=node, reason=GONE)
     elif view.active[index] or not view.is_held_by_others(node):
-        draft.record(EventKind.NODE_HANDED_BACK, node=node)
+        draft.record(ev.NodeHandedBack, node=node)
 
 
 def _follow_replacement(draft: Draft, view: NodeView, node: NodeId) -> bool:
     """Record the step that the replacement of a pod has taken; returns whether there was one."""
     stage = draft.state.stage_of(node)
     if stage in LEAVING and node in view.servers.deleted:
-        draft.record(EventKind.POD_EVICTED, node=node)
+        draft.record(ev.PodEvicted, node=node)
     elif stage in LEAVING and node in view.servers.given_up:
-        draft.record(EventKind.ISOLATION_EXPIRED, node=node, reason=GIVEN_BACK, is_given_back=True)
+        draft.record(ev.IsolationExpired, node=node, reason=GIVEN_BACK, is_given_back=True)
     elif stage is Stage.REPLACING and node in view.servers.released:
-        draft.record(EventKind.POD_RELEASED, node=node)
+        draft.record(ev.PodReleased, node=node)
     elif stage is Stage.EVICTED and node in view.topology.index and node not in view.servers.deleted:
-        draft.record(EventKind.NODE_FORGOTTEN, node=node, reason=GONE)  # another pod has its name
+        draft.record(ev.NodeForgotten, node=node, reason=GONE)  # another pod has its name
     else:
         return False
     return True
@@ -56,18 +56,18 @@ def _follow_isolated(draft: Draft, view: NodeView, node: NodeId, record: NodeRec
     stage = draft.state.stage_of(node)
     admitted = view.is_admitted(node)
     if node in view.servers.reweighted:
-        draft.record(EventKind.NODE_TAKEN_OVER, node=node, reason=REWEIGHTED, **record.reduction)
+        draft.record(ev.NodeTakenOver, node=node, reason=REWEIGHTED, weight_share=record.weight_share)
         zones.leave_alone(draft, node, REWEIGHTED)
     elif admitted:
-        draft.record(EventKind.ISOLATION_EXPIRED, node=node, reason=BACK_IN_SERVICE, **record.reduction)
+        draft.record(ev.IsolationExpired, node=node, reason=BACK_IN_SERVICE, weight_share=record.weight_share)
     elif admitted is None:
         if draft.now_s >= record.until_s:
-            draft.record(EventKind.ISOLATION_EXPIRED, node=node, reason=GONE, **record.reduction)
+            draft.record(ev.IsolationExpired, node=node, reason=GONE, weight_share=record.weight_share)
     elif stage is Stage.EVICTED:  # nobody can take over a deleted pod
         return
     elif view.is_held_by_others(node) or (stage is Stage.REDUCED and not view.is_reduced(node)):
-        draft.record(EventKind.NODE_TAKEN_OVER, node=node, reason=DRAINED_BY_OTHERS, is_held=True)
+        draft.record(ev.NodeTakenOver, node=node, reason=DRAINED_BY_OTHERS, is_held=True)
     elif stage is Stage.DRAINED and node in view.servers.in_maintenance:
-        draft.record(EventKind.MAINTENANCE_VERIFIED, node=node)
+        draft.record(ev.MaintenanceVerified, node=node)
     elif stage is Stage.MAINTENANCE and node not in view.servers.in_maintenance:
-        draft.record(EventKind.MAINTENANCE_ENDED, node=node)
+        draft.record(ev.MaintenanceEnded, node=node)

@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 from state.governor_inputs import Draft
 from state.journal.records import POLICY, NodeRecord
-from state.machine.event import EventKind
+from state.machine import event_fields as ev
 from state.machine.server_machine import Stage, Trigger
 from state.nodes.guards.candidate import Candidate, Origin
 from state.nodes.isolation import IsolationPolicy
@@ -48,10 +48,10 @@ def note_flapping(draft: Draft, node: str, policy: IsolationPolicy) -> None:
     record = draft.state.nodes[node]
     is_drained_for_fault = record.by == POLICY and record.for_repair_of is None and not record.is_reduced
     if is_drained_for_fault and policy.flap_offences is not None and record.isolations >= policy.flap_offences:
-        draft.record(EventKind.NODE_FLAPPING, node=node, offences=record.isolations)
+        draft.record(ev.NodeFlapping, node=node, offences=record.isolations)
 
 
 def end_flapping(draft: Draft, node: str, policy: IsolationPolicy) -> None:
     """Stop waiting for an operator if an upgrade or a reload has removed the limit."""
     if draft.state.nodes[node].flapping and policy.flap_offences is None:
-        draft.record(EventKind.FLAPPING_ENDED, node=node)
+        draft.record(ev.FlappingEnded, node=node)

@@ -16,8 +16,8 @@ from dataclasses import replace
 import numpy as np
 
 from state.action import IsolateNode, Reply
-from state.governor_inputs import Draft, NodeView, known
-from state.machine.event import EventKind
+from state.governor_inputs import Draft, NodeView
+from state.machine import event_fields as ev
 from state.nodes.capacity.room import NOTICEABLE_RATIO
 from state.nodes.evidence.workload import EVEN_SHARE_MIN, IDLE_MAX, MAY_QUEUE, Workload
 from state.nodes.guards import guards
@@ -103,8 +103,7 @@ class Precautions:
 
 def _take(draft: Draft, node: str, share: float, signal: str, for_s: float) -> None:
     key = f"precaution-{draft.state.actions + 1}"
-    facts = {"weight_share": share, "signal": signal, "until_s": draft.now_s + for_s}
-    draft.record(EventKind.PRECAUTION_TAKEN, key=key, node=node, **facts)
+    draft.record(ev.PrecautionTaken, key=key, node=node, weight_share=share, signal=signal, until_s=draft.now_s + for_s)
     draft.act(IsolateNode(key, node, for_s, weight_share=share, is_precaution=True))
 
 
@@ -112,7 +111,7 @@ def end_expired(draft: Draft) -> None:
     """Record the end of the precautions whose time limit has passed."""
     for node, precaution in sorted(draft.state.precautions.items()):
         if draft.now_s >= precaution.until_s:
-            draft.record(EventKind.PRECAUTION_ENDED, node=node, reason="no fault was proven in its time")
+            draft.record(ev.PrecautionEnded, node=node, reason="no fault was proven in its time")
 
 
 def end_in_surge(draft: Draft, view: NodeView, workload: Workload) -> None:
@@ -127,7 +126,7 @@ def end_in_surge(draft: Draft, view: NodeView, workload: Workload) -> None:
         if latest is None or usual is None or not workload.is_surging(group):
             continue
         if latest.open > IDLE_MAX and latest.duration_s > NOTICEABLE_RATIO * usual.duration_s:
-            draft.record(EventKind.PRECAUTION_ENDED, node=node, reason="the service gets more requests than usual")
+            draft.record(ev.PrecautionEnded, node=node, reason="the service gets more requests than usual")
             draft.act(IsolateNode(precaution.key, node, 0.0, weight_share=precaution.weight_share, is_precaution=True))
 
 
@@ -135,7 +134,7 @@ def replied(draft: Draft, key: str, reply: Reply, reason: str) -> None:
     """Handle the plant's reply to a precaution. Nothing depends on its effect, so a refusal is no failure."""
     for node, precaution in sorted(draft.state.precautions.items()):
         if precaution.key == key and reply in (Reply.REFUSED, Reply.VOID):
-            draft.record(EventKind.PRECAUTION_ENDED, node=node, **known(reason=reason or None))
+            draft.record(ev.PrecautionEnded, node=node, reason=reason or None)
 
 
 def _share(drain: Candidate) -> float | None:

@@ -13,7 +13,7 @@ from dataclasses import replace
 from metrics.observation import NodeId
 from state.governor_inputs import Draft, NodeView
 from state.journal.records import DurableState
-from state.machine.event import EventKind
+from state.machine import event_fields as ev
 from state.nodes.capacity.room import RISE_MIN, Limit
 from state.nodes.evidence.workload import USELESS_ERRORS
 from state.nodes.guards import guards
@@ -49,7 +49,7 @@ def _is_useless(node: NodeId, view: NodeView | None) -> bool:
 
 def finish(draft: Draft, node: NodeId) -> None:
     """End the isolation of a server that was replaced and deleted."""
-    draft.record(EventKind.NODE_FORGOTTEN, node=node, reason=REPLACED)
+    draft.record(ev.NodeForgotten, node=node, reason=REPLACED)
 
 
 def _have_room(drain: Candidate) -> bool:

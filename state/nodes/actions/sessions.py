@@ -21,7 +21,7 @@ from metrics.observation import Bools, NodeId
 from state.action import MOVE_SESSIONS, IsolateNode, Refusal
 from state.governor_inputs import Draft, NodeView, ServicePart
 from state.journal.records import POLICY, NodeRecord
-from state.machine.event import EventKind
+from state.machine import event_fields as ev
 from state.nodes.evidence.added_errors import PROOF_NATS
 from state.nodes.evidence.own_faults import OwnFaults
 from state.nodes.evidence.session_price import Sessions, measure_sessions
@@ -109,17 +109,22 @@ class SessionWatch:
             self._move(draft, drain.server, requests)
             return None
         if drain.server in draft.state.spared:
-            draft.record(EventKind.LEFT_IN_ENDED, node=drain.server, reason=WITH_SESSIONS)
+            draft.record(ev.LeftInEnded, node=drain.server, reason=WITH_SESSIONS)
         self._progress[drain.server] = _Progress(have_stayed=True, decided=requests, tried_at=draft.now_s)
         return drain
 
-    def _move(self, draft: Draft, node: NodeId, requests: Account, **facts: object) -> None:
+    def _move(self, draft: Draft, node: NodeId, requests: Account, repaired: NodeId | None = None) -> None:
         key = f"renew-{draft.state.actions + 1}"
         until_s = draft.state.nodes[node].until_s
         self._progress[node] = _Progress(have_stayed=True, tried_at=draft.now_s)
-        figures = {"failed": round(requests.bad), "requests": round(requests.requests)}
-        draft.record(EventKind.MAINTENANCE_INTENDED, node=node, **figures, **facts)
-        draft.record(EventKind.RENEWAL_INTENDED, key=key, node=node, until_s=until_s)
+        draft.record(
+            ev.MaintenanceIntended,
+            node=node,
+            failed=round(requests.bad),
+            requests=round(requests.requests),
+            repaired=repaired,
+        )
+        draft.record(ev.RenewalIntended, key=key, node=node, until_s=until_s)
         draft.act(IsolateNode(key, node, until_s - draft.now_s, moves_sessions=True))
 
 

@@ -4,7 +4,7 @@ import numpy as np
 
 from state.governor_inputs import Draft, NodeView
 from state.journal.records import POLICY
-from state.machine.event import EventKind
+from state.machine import event_fields as ev
 from state.nodes.evidence.evidence import Evidence
 
 CHECKER = "check of the past"  # who pauses services that cannot be governed
@@ -21,4 +21,4 @@ def end_if_alike(draft: Draft, view: NodeView, evidence: Evidence) -> None:
         calm_s = evidence.detector.nodes.calm[view.active & (topology.service_of == index)] * evidence.tick_s
         if np.count_nonzero(calm_s >= ALIKE_S) >= max(len(calm_s) - 1, 1):
             reason = "its servers can be compared now"
-            draft.record(EventKind.SERVICE_RESUMED, service=topology.short_name(index), by=POLICY, reason=reason)
+            draft.record(ev.ServiceResumed, service=topology.short_name(index), by=POLICY, reason=reason)

@@ -10,26 +10,28 @@ A failed action leaves the server in its stage, and is retried: see `failed_acti
 service enters SAFE_MODE instead, because its exit code reports the failure.
 """
 
+from collections.abc import Mapping
+
 from state.action import RESTART, Reply
-from state.governor_inputs import Draft, NodeView, known
+from state.governor_inputs import Draft, NodeView
 from state.journal.moves import GONE
 from state.journal.records import Intent, IntentKind, NodeRecord
-from state.machine.event import EventKind
+from state.machine import event_fields as ev
 from state.machine.server_machine import Stage
 from state.nodes.actions import zones
 from state.nodes.evidence.failed_actions import FailedActions
 
-REPLY_EVENTS = {
-    Reply.APPLIED: EventKind.ACTION_APPLIED,
-    Reply.REFUSED: EventKind.ACTION_REFUSED,
-    Reply.UNKNOWN: EventKind.ACTION_UNKNOWN,
-    Reply.DEFERRED: EventKind.ACTION_UNKNOWN,
-    Reply.VOID: EventKind.ACTION_ABANDONED,
+REPLY_EVENTS: Mapping[Reply, type[ev.ActionReply]] = {
+    Reply.APPLIED: ev.ActionApplied,
+    Reply.REFUSED: ev.ActionRefused,
+    Reply.UNKNOWN: ev.ActionUnknown,
+    Reply.DEFERRED: ev.ActionUnknown,
+    Reply.VOID: ev.ActionAbandoned,
 }
-_VERIFIED = {
-    IntentKind.ISOLATE: EventKind.ISOLATION_VERIFIED,
-    IntentKind.RENEW: EventKind.RENEWAL_VERIFIED,
-    IntentKind.RESTORE: EventKind.RESTORATION_VERIFIED,
+_VERIFIED: Mapping[IntentKind, type[ev.Verification]] = {
+    IntentKind.ISOLATE: ev.IsolationVerified,
+    IntentKind.RENEW: ev.RenewalVerified,
+    IntentKind.RESTORE: ev.RestorationVerified,
 }
 # The journal stores these reasons as codes, so they never change; `[stored_reasons]` in texts.toml words them.
 BACK_IN_SERVICE = "the plant shows it in service"
@@ -82,8 +84,11 @@ class ActionVerification:
     def replied(self, draft: Draft, key: str, reply: Reply, reason: str, received_s: float) -> None:
         """Handle the plant's reply; an action that was never sent ends here."""
         self._replies.add(key, received_s)
-        stage_field = _kept_stage(draft, draft.state.intents[key]) if reply is Reply.VOID else {}
-        draft.record(REPLY_EVENTS[reply], key=key, **known(reason=reason or None), **stage_field)
+        if reply is Reply.VOID:
+            stage = _kept_stage(draft, draft.state.intents[key])
+            draft.record(ev.ActionAbandoned, key=key, reason=reason or None, stage=stage)
+        else:
+            draft.record(REPLY_EVENTS[reply], key=key, reason=reason or None)
         if reply is Reply.REFUSED:
             self._refusal_reasons[key] = reason
         elif reply is Reply.DEFERRED:
@@ -97,7 +102,7 @@ class ActionVerification:
         self._maybe_unsent = {key for key, intent in intents.items() if intent.reply in (None, Reply.UNKNOWN)}
         unanswered = [key for key, intent in intents.items() if intent.reply is None]
         for key in unanswered:
-            draft.record(EventKind.ACTION_UNKNOWN, key=key, reason=cause)
+            draft.record(ev.ActionUnknown, key=key, reason=cause)
         for key in intents:
             self._replies.add(key, now_received_s)
 
@@ -156,8 +161,14 @@ class ActionVerification:
         is_replaced = node in view.servers.disposable
         # A readmitted server may still fail its health check. The balancer has done its part all the same.
         is_down = intent.kind is IntentKind.RESTORE and not view.active[view.topology.index[node]]
-        facts = known(replaced_node=node if is_replaced else None, down_node=node if is_down else None)
-        draft.record(_VERIFIED[intent.kind], key=intent.key, node=node, **record.reduction, **facts)
+        draft.record(
+            _VERIFIED[intent.kind],
+            key=intent.key,
+            node=node,
+            weight_share=record.weight_share,
+            replaced_node=node if is_replaced else None,
+            down_node=node if is_down else None,
+        )
         self._failures.forget(intent)
         self._forget(intent.key)
 
@@ -186,16 +197,16 @@ class ActionVerification:
         if is_retried and intent.kind is not IntentKind.RENEW:
             self._failures.add(intent, reason, draft.now_s)
             self._abandon(draft, intent, reason, failed=True)
-            draft.record(EventKind.ISOLATION_FAILED, key=intent.key, node=intent.node, reason=reason, is_retried=True)
+            draft.record(ev.IsolationFailed, key=intent.key, node=intent.node, reason=reason, is_retried=True)
             return
         # After a failed renewal the old time limit holds, and the renewal is retried.
-        kind = EventKind.RENEWAL_FAILED if intent.kind is IntentKind.RENEW else EventKind.ISOLATION_FAILED
-        draft.record(kind, key=intent.key, node=intent.node, reason=reason, **_kept_stage(draft, intent))
+        kind: type[ev.ActionEnd] = ev.RenewalFailed if intent.kind is IntentKind.RENEW else ev.IsolationFailed
+        draft.record(kind, key=intent.key, node=intent.node, reason=reason, stage=_kept_stage(draft, intent))
         self._forget(intent.key)
 
     def _abandon(self, draft: Draft, intent: Intent, reason: str, *, failed: bool | None = None) -> None:
-        facts = {**known(failed=failed), **_kept_stage(draft, intent)}
-        draft.record(EventKind.ACTION_ABANDONED, key=intent.key, node=intent.node, reason=reason, **facts)
+        stage = _kept_stage(draft, intent)
+        draft.record(ev.ActionAbandoned, key=intent.key, node=intent.node, reason=reason, failed=failed, stage=stage)
         self._forget(intent.key)
 
     def _forget(self, key: str) -> None:
@@ -218,9 +229,7 @@ def _is_shown(view: NodeView, intent: Intent, record: NodeRecord, *, is_further_
     return is_isolated and (intent.reply is Reply.APPLIED or not needs_reply)
 
 
-def _kept_stage(draft: Draft, intent: Intent) -> dict[str, str]:
-    """The field of the event that says in which stage a failed step leaves its server; empty if that is serving."""
+def _kept_stage(draft: Draft, intent: Intent) -> str | None:
+    """The stage in which a failed step leaves its server; None if that is serving."""
     stage = draft.state.stage_of(intent.node)
-    if intent.kind is IntentKind.ISOLATE and stage is not Stage.SERVING:
-        return {"stage": stage.value}
-    return {}
+    return stage.value if intent.kind is IntentKind.ISOLATE and stage is not Stage.SERVING else None

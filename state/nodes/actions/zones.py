@@ -16,7 +16,7 @@ from metrics.observation import Bools
 from state.action import ExemptionKind
 from state.governor_inputs import Draft, ServicePart
 from state.journal.records import POLICY, Actor
-from state.machine.event import EventKind
+from state.machine import event_fields as ev
 from state.nodes import reduction
 from state.nodes.actions.intents import APPROVAL_MAX_S
 from state.nodes.evidence.evidence import Evidence
@@ -51,7 +51,7 @@ class ZoneShifts:
                 self.start(zone, POLICY)
             elif first := next(self._steps(zone), None):
                 self.draft.record(
-                    EventKind.ISOLATION_REQUESTED,
+                    ev.IsolationRequested,
                     node=zone,
                     service=self.part.journal_name,
                     cluster=zone,
@@ -67,7 +67,7 @@ class ZoneShifts:
         first = next(self._steps(zone), None)
         if first is not None:
             self.draft.record(
-                EventKind.ZONE_SHIFT_STARTED,
+                ev.ZoneShiftStarted,
                 zone=zone,
                 service=self.part.journal_name,
                 by=actor,
@@ -127,7 +127,7 @@ class ZoneShifts:
 
 def end(draft: Draft, zone: str, reason: str, *, left_alone_by: Actor | None = None) -> None:
     """End the shift of a zone, whose nodes then return one by one; with `left_alone_by` no other shift follows soon."""
-    draft.record(EventKind.ZONE_SHIFT_ENDED, zone=zone, reason=reason)
+    draft.record(ev.ZoneShiftEnded, zone=zone, reason=reason)
     if left_alone_by is not None:
         leave_alone(draft, zone, reason, left_alone_by)
 
@@ -135,7 +135,12 @@ def end(draft: Draft, zone: str, reason: str, *, left_alone_by: Actor | None = N
 def leave_alone(draft: Draft, subject: str, reason: str, actor: Actor = POLICY) -> None:
     """Exempt a node or a zone from isolation for a while, unless it has an exemption."""
     if subject not in draft.state.exemptions:
-        limits = {"from_s": draft.now_s, "until_s": draft.now_s + LEFT_ALONE_S}
         draft.record(
-            EventKind.NODE_EXEMPTED, node=subject, kind=ExemptionKind.VETO, owner=actor, reason=reason, **limits
+            ev.NodeExempted,
+            node=subject,
+            kind=ExemptionKind.VETO,
+            owner=actor,
+            reason=reason,
+            from_s=draft.now_s,
+            until_s=draft.now_s + LEFT_ALONE_S,
         )

@@ -24,6 +24,7 @@ import numpy as np
 from metrics.observation import Bools, NodeId
 from state.governor_inputs import Draft, NodeView, ServicePart
 from state.journal.records import POLICY
+from state.machine import event_fields as ev
 from state.machine.return_causes import ReturnCause
 from state.machine.server_machine import Stage
 from state.nodes.capacity import share_choice
@@ -72,7 +73,7 @@ class Shortage(NamedTuple):
     node: NodeId
     choice: Choice
     cause: ReturnCause
-    facts: dict[str, object]
+    facts: ev.ReturnFigures
 
 
 class CapacityWatch:
@@ -220,7 +221,7 @@ class CapacityWatch:
         peer = self._evidence.workload.typical(server.peers)
         is_foreseen = has_lost_peer or curve.room.needed > server.share or server.is_surging
         is_foreseen &= server.usual is not None and server.usual.open > IDLE_MAX  # idle peers can be watched first
-        facts: dict[str, object] = {}
+        facts: ev.ReturnFigures = {}
         if peer is not None and peer.harm_s > NOTICEABLE_RATIO * tracked.peers_before_s:
             cause = ReturnCause.OVERLOAD
             facts = {"harm_before_s": tracked.peers_before_s, "harm_after_s": peer.harm_s}

@@ -9,6 +9,7 @@ from state.governor_inputs import Draft, NodeView
 from state.journal.baseline_records import Baseline, Load
 from state.journal.cluster_records import ClusterBaseline, ClusterFigures
 from state.journal.records import POLICY
+from state.machine import event_fields as ev
 from state.nodes.cluster_effect.figures import PERIOD_TICKS, figures_of, has_other_fault
 from state.nodes.isolation import IsolationPolicy
 
@@ -17,7 +18,7 @@ FAULT_TICKS_MIN = 3
 USEFUL_SHARE = 0.05  # of its arrivals; a node that commits less is as good as dead
 
 
-def figures_to_judge(draft: Draft, view: NodeView, index: int, policy: IsolationPolicy) -> dict[str, object]:
+def figures_to_judge(draft: Draft, view: NodeView, index: int, policy: IsolationPolicy) -> ev.FiguresBefore:
     """The fields to journal with the isolation of the node at this index; empty unless it is one of a QECS cluster."""
     if view.work is None or not policy.judges_cluster:
         return {}

@@ -14,7 +14,7 @@ from state.governor_inputs import Draft, NodeView, ServicePart
 from state.journal.baseline_records import Baseline
 from state.journal.cluster_records import ClusterBaseline, ClusterHarm
 from state.journal.records import POLICY
-from state.machine.event import EventKind
+from state.machine import event_fields as ev
 from state.nodes.cluster_effect import needed_nodes, verdict
 from state.nodes.cluster_effect.baseline import WORK
 from state.nodes.cluster_effect.figures import (
@@ -66,7 +66,7 @@ class ClusterEffectWatch:
             self.needs_node = bool(needed)
             return []
         for node, reason in list(needed_nodes.no_longer_needed(draft, view, self._evidence, self._policy)):
-            draft.record(EventKind.LEFT_IN_ENDED, node=node, reason=reason)
+            draft.record(ev.LeftInEnded, node=node, reason=reason)
         return needed
 
     def _verdicts(self, draft: Draft, view: NodeView, work: ClusterWork) -> Iterator[tuple[NodeId, ClusterVerdict]]:
@@ -145,14 +145,17 @@ def _record(draft: Draft, view: NodeView, node: NodeId, outcome: ClusterVerdict)
     before = outcome.before
     after = outcome.after
     kpi = outcome.kpi
-    sparing: dict[str, object] = {}
+    figures: ev.ClusterFigures = {"commits_before": before.commits, "commits_after": after.commits}
+    if kpi is not None:
+        figures |= {"kpi": kpi, "kpi_before": before.kpis[kpi], "kpi_after": after.kpis[kpi]}
+    sparing: ev.Sparing = {}
     if outcome.effect is Effect.HARMED and baseline is not None:
         work = baseline.server
         kpi_to_recover = kpi if outcome.is_tentative else None
         harm = ClusterHarm(after, kpi_to_recover, work.rate * (1.0 - work.failure_share), work.failure_share)
         sparing = {"until_s": draft.now_s + needed_nodes.NEEDED_S, "well_below": 0.0, "cluster_harm": asdict(harm)}
     draft.record(
-        EventKind.ISOLATION_JUDGED,
+        ev.IsolationJudged,
         node=node,
         cluster=view.topology.clusters[view.topology.cluster_of[view.topology.index[node]]],
         signal=WORK,
@@ -160,8 +163,6 @@ def _record(draft: Draft, view: NodeView, node: NodeId, outcome: ClusterVerdict)
         helped=outcome.effect.helped,
         before=before.lost_share,
         after=after.lost_share,
-        commits_before=before.commits,
-        commits_after=after.commits,
-        **({} if kpi is None else {"kpi": kpi, "kpi_before": before.kpis[kpi], "kpi_after": after.kpis[kpi]}),
+        **figures,
         **sparing,
     )

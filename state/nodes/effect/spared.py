@@ -18,7 +18,7 @@ from metrics.observation import NodeId, ServiceId
 from state.governor_inputs import Draft, NodeView, ServicePart
 from state.journal.baseline_records import Share
 from state.journal.records import POLICY, IneffectiveIsolation, IntentKind, NodeRecord
-from state.machine.event import EventKind
+from state.machine import event_fields as ev
 from state.nodes.effect.clients import MOVED_RATIO
 from state.nodes.effect.losses import measure_losses
 from state.nodes.effect.measured import EFFECT_SHARE_MIN, EFFECT_WINDOWS, UNCHANGED_SHARE_MIN
@@ -51,7 +51,7 @@ class SparedServers:
         reasons.update(self._own_faults(draft, part))
         reasons.update(self._mistaken_moves(draft, part, EFFECT_WINDOWS * settling_s))
         for node, reason in sorted(reasons.items()):
-            draft.record(EventKind.LEFT_IN_ENDED, node=node, reason=reason)
+            draft.record(ev.LeftInEnded, node=node, reason=reason)
             self._recovered_since_s.pop(node, None)
 
     def errors_before_fault(self, node: NodeId) -> float | None:

@@ -9,13 +9,13 @@ Source: docs/account.md.
 """
 
 import math
-from collections.abc import Mapping
 from enum import StrEnum
-from typing import NamedTuple
+from typing import NamedTuple, Unpack
 
 from metrics.figures import FAILURES_MIN, Account, BlindSpot
 from metrics.fleet.account import PATIENCE_S
 from state.journal.baseline_records import Baseline, Share, Symptom, Users
+from state.machine import event_fields as ev
 from state.nodes.effect import clients
 from state.nodes.effect.losses import are_harm
 from state.nodes.effect.measured import (
@@ -72,7 +72,7 @@ class Verdict(NamedTuple):
     after: float
     cause_gone_below: float = 0.0
     moved_to: str | None = None
-    facts: Mapping[str, object] = {}
+    facts: ev.VerdictFigures = ev.VerdictFigures()
     window_s: float | None = None
 
 
@@ -154,7 +154,10 @@ def _judge_useful_answers(before: Symptom, now: Measured) -> Verdict | None:
         share_before = users.useful_rate * users.window_s / users.unserved.requests
         share = useful / demand
         has_lost = share < KEPT_ANSWERS_MIN * share_before and beyond_chance(share, demand, expected=share_before)
-    rates = {"good_before": users.useful_rate, "good_after": useful_answers(account) / account.window_s}
+    rates: ev.VerdictFigures = {
+        "good_before": users.useful_rate,
+        "good_after": useful_answers(account) / account.window_s,
+    }
     return _verdict_by_account(Effect.HARMED, users, now, rates) if has_lost else None
 
 
@@ -216,7 +219,7 @@ def _judge_gain(baseline: Baseline, before: Symptom, now: Measured) -> Verdict |
     if before.is_slowness and _added_wait_s(baseline, now) > _saved_wait_s(baseline, users):
         return None
     effect = Effect.HELPED if _is_sure_gain(baseline, before, now) else Effect.UNKNOWN
-    facts = {"rejected_share": rejected(account).share} if _added_rejections(users, account) else {}
+    facts: ev.VerdictFigures = {"rejected_share": rejected(account).share} if _added_rejections(users, account) else {}
     if before.is_slowness:
         return Verdict(effect, before.share, now.total.share, facts=facts)
     return Verdict(effect, users.unserved.share, unserved(account).share, facts=facts, window_s=users.window_s)
@@ -358,7 +361,7 @@ def _judge_lasting_failures(before: Symptom, now: Measured) -> Verdict | None:
     return _verdict_by_signal(Effect.NO_GAIN, before, now.total.share, is_unproven=not now.is_own_fault)
 
 
-def _verdict_by_signal(effect: Effect, before: Symptom, share: float, **facts: object) -> Verdict:
+def _verdict_by_signal(effect: Effect, before: Symptom, share: float, **facts: Unpack[ev.VerdictFigures]) -> Verdict:
     """Build a verdict that compares the shares of bad requests by the signal of the isolation."""
     cause_gone_below = before.share_without + EFFECT_SHARE_MIN * before.expected_gain
     return Verdict(effect, before.share, share, cause_gone_below, facts=facts)
@@ -366,12 +369,12 @@ def _verdict_by_signal(effect: Effect, before: Symptom, share: float, **facts: o
 
 def _verdict_by_losses(before: Symptom, users: Users, lost_share: float, useful_rate: float) -> Verdict:
     """Build the verdict HARMED, which compares the shares of requests that users have lost."""
-    facts = {"lost_share": lost_share, "good_before": users.useful_rate, "good_after": useful_rate}
+    facts: ev.VerdictFigures = {"lost_share": lost_share, "good_before": users.useful_rate, "good_after": useful_rate}
     verdict = _verdict_by_signal(Effect.HARMED, before, lost_share, **facts)
     return verdict._replace(before=users.lost.share, window_s=users.window_s)
 
 
-def _verdict_by_account(effect: Effect, users: Users, now: Measured, facts: Mapping[str, object]) -> Verdict:
+def _verdict_by_account(effect: Effect, users: Users, now: Measured, facts: ev.VerdictFigures) -> Verdict:
     """Build a verdict that compares the present share with that of the requests that users had not been served."""
     share = now.total.share
     return Verdict(effect, users.unserved.share, share, EFFECT_SHARE_MIN * share, facts=facts, window_s=users.window_s)

@@ -10,10 +10,10 @@ import numpy as np
 from metrics.figures import FAILURES_MIN
 from metrics.fleet.service_times import calm_ms_of, known_ms, mean_times
 from metrics.observation import Bools, NodeId, ServiceId
-from state.governor_inputs import Draft, ServicePart, known
+from state.governor_inputs import Draft, ServicePart
 from state.journal.baseline_records import Baseline, Symptom
 from state.journal.records import POLICY, NodeRecord
-from state.machine.event import EventKind
+from state.machine import event_fields as ev
 from state.nodes.effect import measured
 from state.nodes.effect.baseline import measure_baseline, measure_symptom
 from state.nodes.effect.losses import Losses, measure_losses, with_faults
@@ -59,7 +59,7 @@ class EffectWatch:
             if verdict and verdict.moved_to not in draft.state.spared:
                 self._record(draft, part, node, verdict)
 
-    def figures(self, draft: Draft, part: ServicePart, index: int) -> dict[str, object]:
+    def figures(self, draft: Draft, part: ServicePart, index: int) -> ev.FiguresBefore:
         """The fields to journal with the first step against the node at this index; may be empty."""
         if not self.policy.judges_benefit:
             return {}
@@ -73,8 +73,12 @@ class EffectWatch:
             return {"baseline": asdict(baseline)}
         if (client_rate := self._spared.errors_before_fault(node)) is not None:
             symptom = replace(symptom, client_rate=client_rate, has_own_fault=True)
-        shares = {"share_before": symptom.share, "share_without": symptom.share_without}
-        return {"baseline": asdict(replace(baseline, symptom=symptom)), "signals": signals, **shares}
+        return {
+            "baseline": asdict(replace(baseline, symptom=symptom)),
+            "signals": signals,
+            "share_before": symptom.share,
+            "share_without": symptom.share_without,
+        }
 
     def was_ineffective(self, draft: Draft, node: str, record: NodeRecord) -> bool:
         """Whether an isolated node may return before its back-off is over."""
@@ -102,7 +106,7 @@ class EffectWatch:
         judged_s = isolated_for_s + self._settling_s - quiet_s
         return max(record.backoff_s, min(judged_s, record.backoff_s + 2 * self._settling_s))
 
-    def share(self, draft: Draft, part: ServicePart, node: str) -> dict[str, float]:
+    def share(self, draft: Draft, part: ServicePart, node: str) -> ev.ReturnDetails:
         """The service's share of bad requests before a node returns whose isolation did not help; may be empty."""
         spared = draft.state.spared.get(node)
         total = None if spared is None else part.view.findings.totals(part.index).get(spared.signals[0])
@@ -220,7 +224,7 @@ class EffectWatch:
         index = topology.index[verdict.moved_to or node]
         counts = part.view.findings.counts.named(before.signal)
         is_share_of_time = counts is not None and not counts.counts_requests and verdict.window_s is None
-        sparing: dict[str, object] = {}
+        sparing: ev.Sparing = {}
         if verdict.moved_to or verdict.effect.helped is False:
             bad_peers = np.flatnonzero(self._evidence.detector.looking_bad & part.view.group_of(index)).tolist()
             for_s = self.policy.forgive_s if record.is_reduced else self.policy.backoff_max_s  # less is at stake
@@ -230,7 +234,7 @@ class EffectWatch:
                 "well_below": verdict.cause_gone_below,
             }
         draft.record(
-            EventKind.ISOLATION_JUDGED,
+            ev.IsolationJudged,
             node=node,
             cluster=topology.clusters[topology.cluster_of[index]],
             signal=before.signal,
@@ -240,20 +244,21 @@ class EffectWatch:
             window_s=verdict.window_s or measured.window_s(part.view, before.signal),
             without=before.share_without,
             after=verdict.after,
-            **known(moved_to=verdict.moved_to, is_share_of_time=is_share_of_time or None),
-            **(_response_times(part) if is_share_of_time else {}),
-            **record.reduction,
+            moved_to=verdict.moved_to,
+            is_share_of_time=is_share_of_time or None,
+            **(_response_times(part) if is_share_of_time else ev.ResponseTimes()),
+            weight_share=record.weight_share,
             **verdict.facts,
             **sparing,
         )
 
 
-def _response_times(part: ServicePart) -> dict[str, object]:
+def _response_times(part: ServicePart) -> ev.ResponseTimes:
     """The response time of a service now, and in its last calm minutes, where they are known."""
     topology = part.view.topology
     times = mean_times(part.view.findings.counts, topology.service_of.astype(np.intp), len(topology.services))
     usual_ms = calm_ms_of(part.view.findings.counts, topology.services[part.index])
-    return known(service_ms=known_ms(times.time_ms[part.index]), usual_ms=usual_ms)
+    return ev.ResponseTimes(service_ms=known_ms(times.time_ms[part.index]), usual_ms=usual_ms)
 
 
 def did_most_work(record: NodeRecord) -> bool:

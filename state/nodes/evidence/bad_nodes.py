@@ -21,8 +21,8 @@ from numpy.typing import NDArray
 
 from metrics.findings import Excuse, Finding, Findings, Verdict
 from metrics.observation import Bools, Floats, PerNode, Topology, columns_of
-from state.governor_inputs import Draft, NodeView, known
-from state.machine.event import EventKind
+from state.governor_inputs import Draft, NodeView
+from state.machine import event_fields as ev
 from state.nodes.evidence.confirmation import Confirmation
 from state.nodes.evidence.doubts import suspect_nodes
 from state.nodes.evidence.usual_gravity import UsualGravity
@@ -247,27 +247,29 @@ class BadNodeDetector:
         for index in nodes.tolist():
             if topology.nodes[index] not in draft.state.wells:
                 draft.record(
-                    EventKind.GRAVITY_WELL_CONFIRMED,
+                    ev.GravityWellConfirmed,
                     subject=topology.nodes[index],
                     gravity=findings.shown_score(index),
                     components=findings.parts(index),
                     ticks=int(self.nodes.bad[index]),
                     finding=self.finding(index).to_json(),
-                    **known(reason=findings.reason(index), service=_unnamed_service(topology, index)),
+                    reason=findings.reason(index),
+                    service=_unnamed_service(topology, index),
                 )
         for index in self.confirmed_clusters().tolist():
             if topology.clusters[index] not in draft.state.wells:
                 draft.record(
-                    EventKind.GRAVITY_WELL_CONFIRMED,
+                    ev.GravityWellConfirmed,
                     subject=topology.clusters[index],
                     gravity=findings.shown_cluster_score(index),
                     components={},
                     ticks=int(self.clusters.bad[index]),
-                    **known(reason=findings.cluster_reason(index), signal=findings.cluster_signal(index) or None),
+                    reason=findings.cluster_reason(index),
+                    signal=findings.cluster_signal(index) or None,
                 )
         for subject in sorted(draft.state.wells):
             if self._has_recovered(subject, view, lasting_ticks(GONE_TICKS, tick_s)):
-                draft.record(EventKind.GRAVITY_WELL_GONE, subject=subject)
+                draft.record(ev.GravityWellGone, subject=subject)
 
     def restart(self) -> None:
         """Reset all counters, so that every node and cluster must be confirmed again."""

@@ -4,7 +4,7 @@ from collections.abc import Container
 
 from metrics.observation import NodeId
 from state.governor_inputs import Draft, NodeView
-from state.machine.event import EventKind
+from state.machine import event_fields as ev
 
 
 class Departures:
@@ -18,5 +18,5 @@ class Departures:
         listed = view.topology.index
         for node in sorted({*draft.state.stages, *draft.state.wells}):
             if node in self._listed and node not in listed:
-                draft.record(EventKind.NODE_LEFT, node=node)
+                draft.record(ev.NodeLeft, node=node)
         self._listed = listed

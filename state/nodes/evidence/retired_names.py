@@ -11,7 +11,7 @@ import numpy as np
 from metrics.observation import ClusterId, NodeId
 from state.governor_inputs import Draft, NodeView
 from state.journal.records import IntentKind
-from state.machine.event import EventKind
+from state.machine import event_fields as ev
 from state.nodes.evidence.failed_actions import FailedActions
 
 OVERLAP_MAX_S = 900.0  # by which a new name may appear before the old one stops; an earlier one has added a node
@@ -36,7 +36,7 @@ class RetiredNames:
         index = view.topology.index
         for node in sorted(draft.state.retired):
             if node not in index or view.active[index[node]]:
-                draft.record(EventKind.RETIREMENT_ENDED, node=node)
+                draft.record(ev.RetirementEnded, node=node)
                 self._left.pop(node, None)
         for successor, joining in list(self._joined.items()):
             if successor not in index or not view.active[index[successor]]:
@@ -82,9 +82,9 @@ class RetiredNames:
         del self._left[node]
         if node not in view.topology.index:
             return
-        draft.record(EventKind.NODE_RETIRED, node=node, successor=successor)
+        draft.record(ev.NodeRetired, node=node, successor=successor)
         if node in draft.state.nodes:
-            draft.record(EventKind.NODE_FORGOTTEN, node=node, reason=f"{successor} has taken its place")
+            draft.record(ev.NodeForgotten, node=node, reason=f"{successor} has taken its place")
 
 
 def _change(view: NodeView, node: NodeId, now_s: float) -> _Change:

@@ -12,8 +12,8 @@ from collections.abc import Sequence
 import numpy as np
 from numpy.typing import NDArray
 
-from metrics.averages import clipped
 from metrics.observation import Floats, in_both
+from metrics.small_arrays import clipped
 from state.nodes.isolation import IsolationPolicy
 
 TYPICAL_GRAVITY = 0.25  # of a healthy node, for which the common limit is meant

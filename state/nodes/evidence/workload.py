@@ -351,7 +351,8 @@ class Workload:
 
     def above_quiet(self, nodes: Bools) -> float:
         """The response time of a typical one of these nodes in multiples of its quiet level; 1 if that is unknown."""
-        rises = _duration_s(self._recent(nodes)) / np.maximum(self._quiet_s[nodes], 1e-9)
+        quiet_s = np.maximum(self._quiet_s[nodes], 1e-9)
+        rises = _duration_s(self._recent(nodes)) / quiet_s
         rises = rises[np.isfinite(rises)]
         return float(np.median(rises)) if rises.size else 1.0
 
@@ -381,7 +382,9 @@ class Workload:
                 # Among nodes that may queue, a hang only has to outlast the busy period above.
                 waits = nodes & suspects & ~(hanging(view) & (peers.open >= MAY_QUEUE))
                 chance_s = np.maximum(chance_s, waits * _long_request_s(view, peers, critical))
-        return np.asarray(np.maximum(chance_s, CATCHING_UP_S * (suspects & self._is_catching_up())))
+        backlog_s = CATCHING_UP_S * (suspects & self._is_catching_up())
+        allowance_s: Floats = np.maximum(chance_s, backlog_s)
+        return allowance_s
 
     def _busy_period_s(self, view: NodeView, usual: Work, peers: Bools, *, acts: bool) -> Floats:
         """float64[N], for how long a busy period may make a node look bad in a group with this `usual` work."""
@@ -450,7 +453,7 @@ class Workload:
         ticks = is_known.sum(axis=1) > np.count_nonzero(nodes) / 2
         if np.count_nonzero(ticks) < HISTORY_MIN:
             return 0.0
-        totals = np.sum(history[ticks], axis=2, where=is_known[ticks, None])
+        totals = history[ticks].sum(axis=2, where=is_known[ticks, None])
         rate, open_requests = totals[queueing.at_present_load(totals[:, 0], self._tick_s)].T
         if not open_requests.any():
             return 0.0
@@ -585,11 +588,14 @@ def _latest_work(topology: Topology, active: Bools, counts: Counts) -> tuple[Flo
 
 def _duration_s(work: Floats) -> Floats:
     rate = np.maximum((work[_Row.STARTED] + work[_Row.ENDED]) / 2.0, 1e-9)
-    return np.asarray(np.minimum(work[_Row.OPEN] / rate, 3.0 * PATIENCE_S))
+    duration_s: Floats = work[_Row.OPEN] / rate
+    return np.minimum(duration_s, 3.0 * PATIENCE_S)
 
 
 def _error_share(work: Floats) -> Floats:
-    return np.asarray(np.minimum(work[_Row.ERRORS] / np.where(work[_Row.ENDED] == 0.0, np.inf, work[_Row.ENDED]), 1.0))
+    ended = np.where(work[_Row.ENDED] == 0.0, np.inf, work[_Row.ENDED])
+    share: Floats = work[_Row.ERRORS] / ended
+    return np.minimum(share, 1.0)
 
 
 def _harm_s(work: Floats) -> Floats:

@@ -7,13 +7,14 @@ limit.
 
 import json
 import zlib
+from typing import Unpack
 
 from metrics.observation import NodeId
 from state.action import RunProgram
-from state.governor_inputs import Draft, ProgramEnded, known
+from state.governor_inputs import Draft, ProgramEnded
 from state.journal.records import left_s
 from state.journal.repair_records import WITH_PROGRAM, Purpose, RepairStage
-from state.machine.event import EventKind
+from state.machine import event_fields as ev
 from state.nodes.evidence.start import STOP_WAIT_S
 from state.nodes.evidence.start_watch import StartWatch
 from state.nodes.guards.repair_candidate import RepairCandidate
@@ -33,7 +34,7 @@ def start_program(candidate: RepairCandidate, purpose: Purpose) -> None:
     lost_after_s = repair.timeout_s + RESULT_GRACE_S
     start = candidate.evidence.starts.of(candidate.server)
     draft.record(
-        EventKind.REPAIR_PROGRAM_INTENDED,
+        ev.RepairProgramIntended,
         key=key,
         node=candidate.server,
         step=candidate.step,
@@ -41,9 +42,9 @@ def start_program(candidate: RepairCandidate, purpose: Purpose) -> None:
         program=program[0],  # its arguments may hold a secret
         checksum=checksum(candidate.part.journal_name, program),
         until_s=draft.now_s + lost_after_s,
-        **draft.on_clock(until=lost_after_s),
-        **known(was_stopped=(start is not None and start.is_stopped) or None),
-        **known(failed_probe=candidate.fails_probe or candidate.evidence.starts.hangs(candidate.server) or None),
+        until_clock_s=draft.clock_in(lost_after_s),
+        was_stopped=(start is not None and start.is_stopped) or None,
+        failed_probe=candidate.fails_probe or candidate.evidence.starts.hangs(candidate.server) or None,
     )
     draft.programs.append(RunProgram(key, program, *candidate.target, repair.timeout_s, repair.pass_variables))
 
@@ -58,9 +59,12 @@ def program_ended(draft: Draft, ended: ProgramEnded) -> None:
         _record_end(
             draft,
             node,
-            **known(exit_code=ended.exit_code, took_s=ended.took_s, problem=ended.problem or None),
-            **known(output=last_line or None, output_file=ended.output_file or None),
-            **known(has_worked=None if ended.is_withheld else not ended.problem),
+            exit_code=ended.exit_code,
+            took_s=ended.took_s,
+            problem=ended.problem or None,
+            output=last_line or None,
+            output_file=ended.output_file or None,
+            has_worked=None if ended.is_withheld else not ended.problem,
         )
         if ended.is_withheld:
             abandon(draft, node, ended.problem)
@@ -95,13 +99,20 @@ def end_if_lost(draft: Draft, node: NodeId, starts: StartWatch) -> None:
         _record_end(draft, node, is_lost=True)
 
 
-def abandon(draft: Draft, node: NodeId, reason: str, **facts: object) -> None:
+def abandon(draft: Draft, node: NodeId, reason: str, guard: str | None = None) -> None:
     """End a repair without a verdict."""
-    draft.record(EventKind.REPAIR_ABANDONED, node=node, step=draft.state.repairs[node].step, reason=reason, **facts)
+    draft.record(ev.RepairAbandoned, node=node, step=draft.state.repairs[node].step, reason=reason, guard=guard)
 
 
-def _record_end(draft: Draft, node: NodeId, **result: object) -> None:
+def _record_end(draft: Draft, node: NodeId, **result: Unpack[ev.ProgramResult]) -> None:
     record = draft.state.repairs[node]
     purpose = Purpose.REPAIR if record.stage is RepairStage.RUNNING else Purpose.EVIDENCE
-    program = {"key": record.key, "node": node, "service": record.service, "step": record.step, "purpose": purpose}
-    draft.record(EventKind.REPAIR_PROGRAM_ENDED, **program, **result)
+    draft.record(
+        ev.RepairProgramEnded,
+        key=record.key,
+        node=node,
+        service=record.service,
+        step=record.step,
+        purpose=purpose,
+        **result,
+    )

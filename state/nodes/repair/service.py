@@ -15,10 +15,10 @@ import numpy as np
 
 from metrics.observation import NodeId
 from state.action import Refusal
-from state.governor_inputs import Draft, ServicePart, known
+from state.governor_inputs import Draft, ServicePart
 from state.journal.records import POLICY, Actor, NodeRecord
 from state.journal.repair_records import UNDER_WAY, RepairStage
-from state.machine.event import EventKind
+from state.machine import event_fields as ev
 from state.nodes.actions.intents import APPROVAL_MAX_S
 from state.nodes.evidence.evidence import Evidence
 from state.nodes.guards import guards
@@ -129,17 +129,20 @@ class ServiceRepairs:
         draft.note(replace(refusal, rule="repair"))
         if refusal.guard is Guard.REPAIR_APPROVAL:
             if record is None or record.stage is not RepairStage.REQUESTED:
-                draft.record(EventKind.REPAIR_REQUESTED, **self._described(candidate))
+                draft.record(ev.RepairRequested, **self._described(candidate))
         elif refusal.guard not in _NOT_JOURNALED and self._refused_by.get(candidate.server) != refusal.guard:
             self._refused_by[candidate.server] = refusal.guard
-            figures: dict[str, object] = {
-                "observed": refusal.observed,
-                "limit": refusal.limit,
-                "servers": refusal.servers,
-            }
             is_starting = self._evidence.starts.may_be_starting(candidate.server, draft.now_s)
-            figures |= known(neighbour=refusal.neighbour or None, is_starting=is_starting or None)
-            draft.record(EventKind.REPAIR_BLOCKED, node=candidate.server, guard=refusal.guard, **figures)
+            draft.record(
+                ev.RepairBlocked,
+                node=candidate.server,
+                guard=refusal.guard,
+                observed=refusal.observed,
+                limit=refusal.limit,
+                servers=refusal.servers,
+                neighbour=refusal.neighbour or None,
+                is_starting=is_starting or None,
+            )
 
     def _start(self, candidate: RepairCandidate, order: IsolationOrder) -> Refusal | None:
         """Begin a repair that has passed its guards; returns the refusal if it needs a drain that is forbidden."""
@@ -148,7 +151,7 @@ class ServiceRepairs:
             return refusal
         self._refused_by.pop(candidate.server, None)
         candidate.draft.record(
-            EventKind.REPAIR_STARTED,
+            ev.RepairStarted,
             **described,
             by=order.approver or order.actor,
             is_approved=order.approver is not None,
@@ -161,7 +164,7 @@ class ServiceRepairs:
         )
         return None
 
-    def _described(self, candidate: RepairCandidate) -> dict[str, object]:
+    def _described(self, candidate: RepairCandidate) -> ev.PlannedRepair:
         """What the journal says of a repair, whether it is requested or started."""
         return {
             "node": candidate.server,
@@ -169,16 +172,16 @@ class ServiceRepairs:
             "step": candidate.step,
             "steps": len(candidate.repair.steps),
             "has_fault": self._has_fault(candidate.draft, candidate.server),
-            **known(proven_programs=proven_by_older_records(candidate) or None),
+            "proven_programs": proven_by_older_records(candidate) or None,
         }
 
     def _notice_recovery(self, draft: Draft, part: ServicePart, node: NodeId) -> None:
         """End a request for approval that is no longer needed, and count the steps anew once the fault has ended."""
         record = draft.state.repairs[node]
         if record.stage is RepairStage.REQUESTED and not self._has_fault(draft, node):
-            draft.record(EventKind.REPAIR_ABANDONED, node=node, step=record.step, reason="the server has recovered")
+            draft.record(ev.RepairAbandoned, node=node, step=record.step, reason="the server has recovered")
         if record.stage is RepairStage.REQUESTED and draft.now_s - record.since_s >= APPROVAL_MAX_S:
-            draft.record(EventKind.REPAIR_ABANDONED, node=node, step=record.step, reason="it was not approved in time")
+            draft.record(ev.RepairAbandoned, node=node, step=record.step, reason="it was not approved in time")
         if not record.failed_steps or self._has_fault(draft, node):
             return
         if part.has(node):
@@ -187,7 +190,7 @@ class ServiceRepairs:
         else:
             is_over = draft.now_s - record.since_s >= self.policy.backoff_max_s
         if is_over:
-            draft.record(EventKind.REPAIR_FAULT_ENDED, node=node)
+            draft.record(ev.RepairFaultEnded, node=node)
 
     def _has_fault(self, draft: Draft, node: NodeId) -> bool:
         """Whether a server is down, is confirmed to be bad, or has not passed its probation after a fault."""

@@ -13,10 +13,10 @@ from metrics.findings import ProbationResult
 from metrics.observation import NodeId
 from metrics.time_text import duration
 from state.action import Refusal
-from state.governor_inputs import Draft, ServicePart, known
+from state.governor_inputs import Draft, ServicePart
 from state.journal.records import POLICY
 from state.journal.repair_records import WITH_PROGRAM, Purpose, RepairRecord, RepairStage
-from state.machine.event import EventKind
+from state.machine import event_fields as ev
 from state.nodes.evidence.evidence import Evidence
 from state.nodes.evidence.start import STOP_WAIT_S
 from state.nodes.guards import guards
@@ -144,7 +144,7 @@ class RepairStages:
         elif has_done_nothing and is_still_bad:
             self._record_failure(candidate, "the server still fails its probes")
         else:
-            draft.record(EventKind.REPAIR_TRIAL_BEGAN, node=node, step=record.step, has_restarted=has_restarted)
+            draft.record(ev.RepairTrialBegan, node=node, step=record.step, has_restarted=has_restarted)
 
     def _has_restarted(self, candidate: RepairCandidate) -> bool:
         """Whether the server was seen to stop, or to come up if it had stopped before. A QECS node shows neither."""
@@ -210,7 +210,7 @@ class RepairStages:
         doubt = doubt_about_step(has_worked=record.has_worked, has_restarted=self._has_restarted(candidate))
         reason = f"{fault}; {doubt}" if doubt else fault
         needs_person = bool(doubt) and not _may_skip_failed_program(candidate, record)
-        _record_verdict(candidate.draft, node, helped=False, reason=reason, **known(needs_person=needs_person or None))
+        _record_verdict(candidate.draft, node, helped=False, reason=reason, needs_person=needs_person or None)
         for name in filter(self._evidence.starts.is_ready, (node, *record.also)):
             self._evidence.starts.forget(name)
 
@@ -243,10 +243,18 @@ def _may_skip_failed_program(candidate: RepairCandidate, record: RepairRecord) -
     return record.has_worked is False and is_proven and record.has_fault and record.step < record.steps
 
 
-def _record_verdict(draft: Draft, node: NodeId, *, helped: bool, reason: str, **facts: object) -> None:
+def _record_verdict(
+    draft: Draft,
+    node: NodeId,
+    *,
+    helped: bool,
+    reason: str,
+    has_restarted: bool | None = None,
+    needs_person: bool | None = None,
+) -> None:
     record = draft.state.repairs[node]
     draft.record(
-        EventKind.REPAIR_JUDGED,
+        ev.RepairJudged,
         node=node,
         service=record.service,
         step=record.step,
@@ -254,7 +262,8 @@ def _record_verdict(draft: Draft, node: NodeId, *, helped: bool, reason: str, **
         helped=helped,
         has_fault=record.has_fault,
         reason=reason,
-        **facts,
+        has_restarted=has_restarted,
+        needs_person=needs_person,
     )
 
 

@@ -4,13 +4,13 @@ They pass no guard for returns: the service needs the server, or its isolation i
 a server, the first in the table is recorded.
 """
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 from typing import NamedTuple
 
 from metrics.observation import NodeId
-from state.governor_inputs import Draft, ServicePart, known
+from state.governor_inputs import Draft, ServicePart
 from state.journal.records import POLICY
-from state.machine.event import EventKind
+from state.machine import event_fields as ev
 from state.machine.return_causes import ReturnCause
 from state.machine.server_machine import Stage
 from state.nodes.actions import zones
@@ -24,7 +24,7 @@ class EarlyReturn(NamedTuple):
 
     server: NodeId
     cause: ReturnCause
-    facts: Mapping[str, object] = {}
+    facts: ev.ReturnFigures = ev.ReturnFigures()
 
 
 def is_possible(draft: Draft, part: ServicePart, evidence: Evidence, early: EarlyReturn) -> bool:
@@ -61,15 +61,23 @@ def carry_out(draft: Draft, returns: Iterable[EarlyReturn]) -> None:
             continue
         if cause.row.ends_zone_shift and record.zone in draft.state.zones:
             zones.end(draft, record.zone, reason, left_alone_by=POLICY)
-        flags = known(outage=cause.row.is_urgent or None, is_withdrawn=cause.row.is_withdrawn or None)
-        restore(draft, server, reason, POLICY, cause=cause, **flags, **facts)
+        restore(
+            draft,
+            server,
+            reason,
+            POLICY,
+            cause=cause,
+            outage=cause.row.is_urgent or None,
+            is_withdrawn=cause.row.is_withdrawn or None,
+            **facts,
+        )
 
 
 def _advance_probation(draft: Draft, early: EarlyReturn, reason: str) -> None:
     """Give a server on probation the share of its requests that its busy peers need, or else all of them."""
     server, cause, facts = early
     if cause is ReturnCause.PARTLY_NEEDED:
-        draft.record(EventKind.PROBATION_ADVANCED, node=server, needed_because=reason, **facts)
+        draft.record(ev.ProbationAdvanced, node=server, needed_because=reason, **facts)
     elif not draft.state.is_needed(server):  # otherwise it has all of its requests already
-        details = {"earned_share": 1.0, "reason": reason, "cause": ReturnCause.STILL_NEEDED.value, **facts}
-        draft.record(EventKind.PROBATION_ADVANCED, node=server, **details)
+        figures: ev.ReturnFigures = {"earned_share": 1.0, **facts}
+        draft.record(ev.ProbationAdvanced, node=server, reason=reason, cause=ReturnCause.STILL_NEEDED.value, **figures)

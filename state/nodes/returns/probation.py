@@ -20,7 +20,8 @@ from metrics.observation import NodeId
 from state.governor_inputs import Draft, NodeView, parts
 from state.journal.records import DurableState, IntentKind
 from state.journal.repair_records import RepairStage
-from state.machine.event import EventKind, Phase
+from state.machine import event_fields as ev
+from state.machine.event import Phase
 from state.machine.return_causes import ReturnCause
 from state.nodes import isolation
 from state.nodes.guards import guards
@@ -48,13 +49,13 @@ class Probation:
         probation = self.view.findings.probation(index)
         cause = self._cause_to_end(clean, may_be_bad=probation is not None and probation.result in _MAY_BE_BAD)
         if cause is not None:
-            reason = {} if cause is ReturnCause.PASSED else {"reason": cause.row.text}
-            self.draft.record(EventKind.NODE_READMITTED, node=self.node, cause=cause.value, **reason)
+            reason = None if cause is ReturnCause.PASSED else cause.row.text
+            self.draft.record(ev.NodeReadmitted, node=self.node, cause=cause.value, reason=reason)
         elif probation is not None and self.view.servers.gets_part(index) and may_act:
             share = EARNED_SHARES.get(probation.result, 0.0)
             if share > (self.draft.state.nodes[self.node].earned_share or 0.0):
                 requests = round(probation.requests)
-                self.draft.record(EventKind.PROBATION_ADVANCED, node=self.node, earned_share=share, requests=requests)
+                self.draft.record(ev.ProbationAdvanced, node=self.node, earned_share=share, requests=requests)
 
     def _cause_to_end(self, clean: int, *, may_be_bad: bool) -> ReturnCause | None:
         ticks = isolation.lasting_ticks(self.policy.probation_ticks, self.tick_s)

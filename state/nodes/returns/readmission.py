@@ -21,9 +21,9 @@ import numpy as np
 
 from metrics.observation import Prevented
 from state.action import IsolateNode, Refusal
-from state.governor_inputs import Draft, NodeView, ServicePart, known
+from state.governor_inputs import Draft, NodeView, ServicePart
 from state.journal.records import POLICY, Actor, IntentKind, NodeRecord
-from state.machine.event import EventKind
+from state.machine import event_fields as ev
 from state.machine.return_causes import ReturnCause, first_cause
 from state.machine.server_machine import ISOLATED, Stage
 from state.nodes import isolation, reduction
@@ -380,8 +380,14 @@ class Readmission:
             draft.refuse(Refusal("renew", guard, node, draft.now_s, record.until_s, draft.now_s))
             return
         key = f"renew-{draft.state.actions + 1}"
-        details = known(until_clock_s=record.until_clock_s, weight_share=record.weight_share)
-        draft.record(EventKind.RENEWAL_INTENDED, key=key, node=node, until_s=draft.now_s + ttl_s, **details)
+        draft.record(
+            ev.RenewalIntended,
+            key=key,
+            node=node,
+            until_s=draft.now_s + ttl_s,
+            until_clock_s=record.until_clock_s,
+            weight_share=record.weight_share,
+        )
         draft.act(IsolateNode(key, node, ttl_s, weight_share=record.weight_share))
 
     def _forget_if_gone(self, draft: Draft, node: str, record: NodeRecord) -> None:
@@ -391,7 +397,7 @@ class Readmission:
             return
         away_s = draft.now_s - self._missing_since_s.setdefault(node, draft.now_s)
         if away_s >= self.policy.backoff_max_s and not draft.state.is_out(node):
-            draft.record(EventKind.NODE_FORGOTTEN, node=node)
+            draft.record(ev.NodeForgotten, node=node)
             for memory in (self._missing_since_s, self._forgiven_s, self._renewed_at):
                 memory.pop(node, None)
 
@@ -405,7 +411,7 @@ class Readmission:
         if calm_s < forgiven_s:  # it has looked bad since
             forgiven_s = 0.0
         if calm_s - forgiven_s >= self.policy.forgive_s:
-            draft.record(EventKind.OFFENCE_FORGIVEN, node=node, offences=record.offences - 1)
+            draft.record(ev.OffenceForgiven, node=node, offences=record.offences - 1)
             forgiven_s = calm_s
         self._forgiven_s[node] = forgiven_s
 

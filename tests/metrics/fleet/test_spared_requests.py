@@ -13,7 +13,7 @@ import pytest
 from rich.console import Console
 
 from controller.commands import tables
-from controller.views.report.isolation_history import IsolationHistory
+from controller.views.history.history import History
 from controller.views.report.request_totals import stored_totals, totals_fields
 from metrics.fleet.spared.estimate import SparedRequests
 from metrics.kpi import SLOW_RATIO
@@ -50,7 +50,7 @@ class Estimated:
         self.governed = governed
         self.sums = Counter()
         self._estimate = SparedRequests(RELAPSE_S)
-        self._history = IsolationHistory()
+        self._history = History()
 
     def run(self, until_s):
         governed = self.governed
@@ -62,7 +62,7 @@ class Estimated:
             self.sums.update({series.removeprefix("node.web1."): value for series, value in points.items()})
             self.sums["avoided"] = self.sums["avoided_failed"] + self.sums["avoided_slow"]
             for event in governed.events[earlier:]:
-                if isolation := self._history.apply(event):
+                if isolation := self._history.apply(event).isolation:
                     self._estimate.note(isolation.outcome)
         return self.sums
 

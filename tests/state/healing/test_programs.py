@@ -9,7 +9,7 @@ import pytest
 
 from controller.config import loader
 from controller.config.policies import healing_policy
-from controller.views.report.timeline import timeline
+from controller.views.history.history import History
 from metrics.errors import ConfigInvalidError
 from metrics.kpi import Limit, Side
 from metrics.parameters import Parameters
@@ -92,7 +92,7 @@ def test_it_says_what_it_has_seen_when_it_gives_up_and_gives_a_receipt():
     assert "wait_ms still improves at the end of the range of threads, 6" in reason
     receipt = stage.state.healing.receipt
     assert 0.0 <= receipt["cost"][0] <= receipt["cost"][1] < receipt["gain"][0] <= receipt["gain"][1] < 1.0
-    kept, *_, rolled_back = timeline(stage.events).trials
+    kept, *_, rolled_back = History.of(stage.events).trials.all
     assert "steps added an estimated" in kept.result
     assert f"the search's {receipt['steps']} steps added an estimated" in rolled_back.rollback_reason
 

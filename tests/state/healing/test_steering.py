@@ -6,8 +6,8 @@ from dataclasses import replace
 import pytest
 from steered_stage import BRIEF, CALM, SteeredStage, drift
 
+from controller.views.history.history import History
 from controller.views.report.event_text import sentence
-from controller.views.report.timeline import timeline
 from metrics.parameters import Parameters
 from state.action import ApplyParameters, Isolate, Pause, Reply
 from state.governor_inputs import ConfigReloaded, InvariantBroken
@@ -48,7 +48,7 @@ def test_an_episode_is_one_trial_with_a_key_for_each_step():
     stage = in_second_step()
     # The violation falls 7 ticks after the first step, so the second may need as long. One tick reads it back.
     assert stage.until(E.TRIAL_KEPT, 20) == 1 + 7 + BRIEF.measure_ticks
-    (trial,) = timeline(stage.events).trials
+    (trial,) = History.of(stage.events).trials.all
     assert (trial.steps, trial.before, trial.after) == (2, USUAL.as_dict(), stage.plant.parameters.as_dict())
     assert [action.key for action in stage.actions] == ["apply-1", "apply-2"]
     assert trial.without["violation"] > 10 * trial.baseline["violation"]
@@ -61,7 +61,7 @@ def test_a_step_that_is_worse_than_the_past_but_better_than_nothing_is_kept():
     stage = after_first_step()
     stage.environment = drift(0.5)
     stage.until(E.TRIAL_KEPT, 25)
-    (trial,) = timeline(stage.events).trials
+    (trial,) = History.of(stage.events).trials.all
     assert trial.without["violation"] > trial.measured["violation"] > trial.baseline["violation"]
     assert (trial.result, stage.of(E.ROLLBACK_INTENDED)) == ("improved", [])
 
@@ -143,7 +143,7 @@ def test_a_failed_step_ends_at_the_step_before(plant, ticks_max):
     """That is better than the values from before the episode."""
     stage = in_second_step(**plant)
     stage.until(E.TRIAL_KEPT, ticks_max)
-    assert timeline(stage.events).trials[0].after == stage.actions[0].parameters.as_dict()
+    assert History.of(stage.events).trials.all[0].after == stage.actions[0].parameters.as_dict()
     assert stage.of(E.ROLLBACK_INTENDED) == []
 
 
@@ -196,7 +196,7 @@ def test_an_episode_has_a_limited_number_of_steps():
     for environment in [replace(CALM, sensing_noise=1.5), drift(0.26)] * 5:
         stage.environment = environment
         stage.tick(5)
-    trial = timeline(stage.events).trials[0]
+    trial = History.of(stage.events).trials.all[0]
     assert (trial.steps, trial.outcome != "open") == (STEPS_MAX, True)
 
 
@@ -258,4 +258,4 @@ def test_a_trial_that_an_earlier_release_left_open_is_rolled_back():
     stage.plant.parameters = Parameters.of(stage.of(E.TRIAL_STARTED)[0].data["to"])
     stage.restart()
     stage.until(E.TRIAL_ROLLED_BACK, 2)
-    assert (stage.plant.parameters, timeline(stage.events).trials[0].outcome) == (USUAL, "rolled_back")
+    assert (stage.plant.parameters, History.of(stage.events).trials.all[0].outcome) == (USUAL, "rolled_back")

@@ -251,7 +251,9 @@ class PrometheusCounts:
             signal_slice = slice(begin * classes, (begin + 1) * classes)
             self._series[signal.name] = NodeSeries.joined(answers_series[signal_slice])
             of_series = np.concatenate([table.values for table in tables[signal_slice]], axis=1)
-            requests.append(np.where(np.isnan(of_series).all(axis=0), -1.0, np.nan_to_num(of_series[-1])))
+            is_unknown = np.isnan(of_series).all(axis=0)
+            latest = np.nan_to_num(of_series[-1])
+            requests.append(np.where(is_unknown, -1.0, latest))
         answers = np.array(
             [series.by_node(table.values, len(names)) for table, series in zip(tables, answers_series, strict=True)]
         )

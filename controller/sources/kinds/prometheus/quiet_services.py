@@ -216,4 +216,5 @@ def _moving_mean(values: Floats, ticks: int) -> Floats:
     """The mean of the known counts in float64[T, N] in so many ticks up to each one, from the first full mean on."""
     sums, counts = (np.cumsum(addends, axis=0) for addends in (np.fmax(values, 0.0), np.isfinite(values)))
     counts = counts[ticks:] - counts[:-ticks]
-    return np.asarray(np.where(counts > 0, (sums[ticks:] - sums[:-ticks]) / np.maximum(counts, 1), np.nan))
+    means = (sums[ticks:] - sums[:-ticks]) / np.maximum(counts, 1)
+    return np.asarray(np.where(counts > 0, means, np.nan))

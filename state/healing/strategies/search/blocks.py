@@ -130,7 +130,9 @@ class Blocks:
         # The first setting counts for all the time before it.
         starts = np.array([-math.inf, *(stay.start_s for stay in self.stays), math.inf])
         starts = np.delete(starts, 1)
-        overlaps = np.minimum(until_s[:, None], starts[1:]) - np.maximum(from_s[:, None], starts[:-1])
+        overlap_ends = np.minimum(until_s[:, None], starts[1:])
+        overlap_starts = np.maximum(from_s[:, None], starts[:-1])
+        overlaps = overlap_ends - overlap_starts
         columns = {setting: column for column, setting in enumerate(settings)}
         is_setting = np.array([columns.get(stay.setting, -1) for stay in self.stays])[:, None] == range(len(settings))
         return np.asarray(overlaps.clip(0.0) @ is_setting)

@@ -25,7 +25,9 @@ from state.healing.trial import OpenTrial
 from state.healing.verdict import Claim, Support
 from state.healing.window import Figures, figures
 from state.journal.records import APPROVED_SEARCH, RELAX, SEARCH, DurableState, RollbackFault
+from state.machine import event_fields as ev
 from state.machine.event import Event, EventKind
+from state.machine.event_fields import is_a
 
 STEPS_MAX = 60  # of one trial, after which it tries nothing new
 NEW_PROBLEM_FACTOR = 2.0  # a violation that has grown by so much ends a pause
@@ -200,25 +202,28 @@ class SearchStrategy(Strategy):
 
     def note(self, event: Event, state: DurableState) -> None:
         """Follow the trials."""
-        search, trial, data = self._search, state.trial, event.data
-        if event.kind is EventKind.HEALING_EXHAUSTED and not data.get("unseen"):
+        search = self._search
+        trial = state.trial
+        if is_a(event, ev.HealingExhausted) and not event.data.get("unseen"):
             self._refused.clear()  # the system may have refused everything for a while
         was_on_trial, self._is_on_trial = self._is_on_trial, trial is not None and trial.is_search
         if search is None or not search.blocks.stays:
             return
-        if was_on_trial and data.get("replaced"):  # a person's values stay, and those of a look do not
-            search.rest_at(search.blocks.present | search.base.only(data["remaining"]))
+        if was_on_trial and is_a(event, ev.TrialKept) and event.data["replaced"]:
+            # A person's values stay, and those of a look do not.
+            search.rest_at(search.blocks.present | search.base.only(event.data.get("remaining") or {}))
         elif was_on_trial and trial is None:
             search.rest_at(search.blocks.present)
         if trial is None or not self._is_on_trial:
             return
-        if event.kind in (EventKind.TRIAL_STARTED, EventKind.TRIAL_STEERED):
+        if is_a(event, ev.TrialStep):
+            data = event.data
             if data.get("from") and Parameters.of(data["from"]) in self._refused:  # the runner has stepped back
                 search.rest_at(Parameters.of(data["to"]))
             search.note_step(Parameters.of(data["to"]))
-        elif event.kind is EventKind.TRIAL_APPLIED and "shown" in data and trial.requested:
+        elif is_a(event, ev.TrialApplied) and (shown := event.data.get("shown")) and trial.requested:
             self._refused.add(Parameters.of(trial.requested))
-            search.note_alteration(Parameters.of(trial.requested), Parameters.of(data["shown"]))
+            search.note_alteration(Parameters.of(trial.requested), Parameters.of(shown))
         elif event.kind is EventKind.ROLLBACK_INTENDED:
             if trial.fault is RollbackFault.NEITHER:
                 self._remedies.rearm()

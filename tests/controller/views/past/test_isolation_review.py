@@ -6,10 +6,10 @@ import pytest
 from rich.console import Console
 
 from controller.commands import tables
+from controller.views.history.history import History
 from controller.views.report.event_text import harm
-from controller.views.report.isolation_history import IsolationHistory
 from controller.views.report.request_totals import totals_fields
-from controller.views.report.timeline import AT_BALANCER, kept_in_service, undone_isolations
+from controller.views.status.isolation_review import AT_BALANCER, kept_in_service, undone_isolations
 from state.machine.event import Event, EventKind as E
 
 
@@ -64,7 +64,7 @@ def found_in_service(at_s):
 )
 def test_only_early_returns_by_people_count_as_undone(events, total, reasons):
     """The figure says how often people disagreed with IACE."""
-    undone = undone_isolations(IsolationHistory.of(events))
+    undone = undone_isolations(History.of(events))
     assert (undone["of"], undone["times"], [item["reason"] for item in undone["reasons"]]) == (
         total,
         len(reasons),
@@ -84,8 +84,8 @@ def test_the_report_names_gains_objections_and_limits():
         "would_isolate": [],
         "avoided_requests": 300.2,
         "avoided": [{"node": "web1", "requests": 300.2, "spared_range": {"least": 300, "least_failed": 300}}],
-        "undone": undone_isolations(IsolationHistory.of(isolated() + restored(200.0, "ann"))),
-        "kept_in_service": kept_in_service(blocked, IsolationHistory(), lambda _at_s: "2026-01-31T12:00:00+00:00"),
+        "undone": undone_isolations(History.of(isolated() + restored(200.0, "ann"))),
+        "kept_in_service": kept_in_service(History.of(blocked), lambda _at_s: "2026-01-31T12:00:00+00:00"),
     }
     console = Console(file=io.StringIO(), width=200)
     console.print(tables.reports([document | {"totals": totals_fields(1, {}, [])}], 1))
@@ -137,5 +137,5 @@ def test_a_lower_weight_in_place_of_a_drain_counts_as_kept_in_service():
     """The report names the limit that forbade the drain."""
     event, _ = isolated()
     lowered = Event(event.kind, event.at_s, {**event.data, "weight_share": 0.1, "instead_of": "quorum"})
-    kept = kept_in_service([event, lowered], IsolationHistory.of([event, lowered]), str)
+    kept = kept_in_service(History.of([event, lowered]), str)
     assert [(item["node"], item["guard"]) for item in kept] == [("web1", "quorum")]

@@ -10,8 +10,9 @@ from virtual_fleet import ServerFault
 from controller.replay.fleet import BadNodes, FleetReplay
 from controller.replay.incidents.settings import config_of
 from controller.replay.shadow_governor import periods_out
+from controller.views.history.history import History
+from controller.views.history.isolations import Ending
 from controller.views.report.event_text import shown_kind, texts
-from controller.views.report.isolation_history import Ending, IsolationHistory
 from state.journal.moves import GONE
 from state.journal.records import EXPIRY
 from state.machine.event import Event, EventKind as E
@@ -54,7 +55,7 @@ ENDINGS = {
 @pytest.mark.parametrize("ending", ENDINGS)
 def test_steps_are_one_isolation_whose_end_is_a_code(ending):
     """Three steps begin with the first and have the weight of the last."""
-    isolation = IsolationHistory.of([*IN_STEPS, *ENDINGS[ending]]).isolations[0]
+    isolation = History.of([*IN_STEPS, *ENDINGS[ending]]).isolations.all[0]
     assert [step.weight_share for step in isolation.steps] == [0.6, 0.3, None]
     assert (isolation.started_at_s, isolation.weight_share) == (100.0, None)
     assert (isolation.ending, isolation.ended_at_s) == (ending, ending and 200.0)
@@ -64,7 +65,7 @@ def test_steps_are_one_isolation_whose_end_is_a_code(ending):
 def test_an_undo_stands_in_only_for_a_missing_verdict(verdict, helped, ending):
     """The figures of the overload are kept either way."""
     judged = replace(NO_HELP, data={**NO_HELP.data, "helped": verdict})
-    (isolation,) = IsolationHistory.of([*IN_STEPS, judged, *ENDINGS[Ending.HARMFUL]]).isolations
+    (isolation,) = History.of([*IN_STEPS, judged, *ENDINGS[Ending.HARMFUL]]).isolations.all
     assert (isolation.helped, isolation.ending, isolation.undone_at_s) == (helped, ending, 199.0)
 
 
@@ -74,7 +75,7 @@ def test_no_operator_is_blamed_for_a_time_limit_or_a_pod_that_was_given_back():
     intent, verified = step(300.0)
     given_back = event(E.ISOLATION_EXPIRED, 400.0, reason="any", is_given_back=True)
     pod = [replace(intent, data={**intent.data, "replaces_first": True}), verified, given_back]
-    isolations = IsolationHistory.of([*ordered, *pod]).isolations
+    isolations = History.of([*ordered, *pod]).isolations.all
     assert [isolation.ending for isolation in isolations] == [Ending.TIME_LIMIT, Ending.ABANDONED]
 
 
@@ -85,18 +86,29 @@ def test_every_ending_has_a_text():
 
 def test_a_daemon_keeps_only_open_isolations():
     """The history of the counters does not grow."""
-    history = IsolationHistory(keeps_past=False)
-    open_after = [history.apply(item) is not None and history.current("web1") for item in [*IN_STEPS, *restored()]]
+    history = History(keeps_past=False)
+    open_after = [
+        history.apply(item).isolation is not None and history.isolations.current("web1")
+        for item in [*IN_STEPS, *restored()]
+    ]
     assert list(map(bool, open_after)) == [True] * 7 + [False]
-    assert (history.isolations, history.steps, history.apply(event(E.NODE_READMITTED, 300.0))) == ([], [], None)
+    assert (
+        history.isolations.all,
+        history.isolations.steps,
+        history.apply(event(E.NODE_READMITTED, 300.0)).isolation,
+    ) == ([], [], None)
 
 
 def test_an_isolation_from_before_a_snapshot_continues():
     """A journal without its oldest events still knows which servers are out."""
     stage = FleetStage(8, faults=[ServerFault(20, 500, "errors", ["s1"], share=0.5)])
     stage.until(E.ISOLATION_VERIFIED)
-    history = IsolationHistory.of([Event(E.SNAPSHOT, stage.now_s, {"state": stage.state.as_plain()})])
-    assert (history.current("s1").node, history.current("s2"), history.isolations) == ("s1", None, [])
+    history = History.of([Event(E.SNAPSHOT, stage.now_s, {"state": stage.state.as_plain()})])
+    assert (history.isolations.current("s1").node, history.isolations.current("s2"), history.isolations.all) == (
+        "s1",
+        None,
+        [],
+    )
 
 
 def test_a_backtest_has_a_period_for_each_weight():
@@ -134,9 +146,9 @@ def test_guards_see_the_wall_clock_in_a_stage_and_a_backtest(monkeypatch):
 def test_an_isolation_outlasts_a_failed_step(is_next_step):
     """It keeps the weight of its earlier step, and a later return ends it."""
     failed = event(E.ACTION_ABANDONED, 121.0, key="isolate-120.0", reason="refused", stage="reduced")
-    history = IsolationHistory.of([*step(100.0, 0.3), step(120.0, is_next_step=is_next_step)[0], failed])
-    isolation = history.current("web1")
-    assert (isolation.weight_share, [item.out for item in history.steps]) == (0.3, [True, False])
+    history = History.of([*step(100.0, 0.3), step(120.0, is_next_step=is_next_step)[0], failed])
+    isolation = history.isolations.current("web1")
+    assert (isolation.weight_share, [item.out for item in history.isolations.steps]) == (0.3, [True, False])
     for later in restored():
         history.apply(later)
     assert (isolation.ending, isolation.ended_at_s) == (Ending.BY_IACE, 200.0)
@@ -150,6 +162,6 @@ def test_a_drain_that_is_tried_again_has_failed(facts, ending, kind):
     """The journal calls it abandoned, like one that IACE no longer wants."""
     intent, _ = step(100.0)
     end = event(E.ACTION_ABANDONED, 101.0, key=intent.data["key"], reason="it is busy", **facts)
-    (isolation,) = IsolationHistory.of([intent, end]).isolations
+    (isolation,) = History.of([intent, end]).isolations.all
     assert (isolation.ending, shown_kind(end)) == (ending, kind)
     assert isolation.steps[0].failure == ("it is busy" if facts else None)

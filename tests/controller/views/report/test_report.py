@@ -23,6 +23,7 @@ from controller.loop import run
 from controller.proposals.builder import Situation, propose
 from controller.runtime import files as atomic_files
 from controller.runtime.files import write_atomically
+from controller.views.history.history import History
 from controller.views.report import report_files
 from controller.views.report.event_text import printable, sentence, texts
 from controller.views.report.junit import junit_xml
@@ -30,7 +31,6 @@ from controller.views.report.plant_calendar import PlantCalendar
 from controller.views.report.progress import RunConsole
 from controller.views.report.run_record import KpiHistory
 from controller.views.report.run_summary import ROWS_MAX, advice, next_step, sparkline
-from controller.views.report.timeline import timeline
 from metrics.errors import NotPermittedError, StoreFailedError
 from metrics.number_text import quantity
 from metrics.time_text import iso_time
@@ -437,7 +437,7 @@ INTENT = {
 
 
 def timeline_of(*events):
-    return timeline(Event(kind, at_s, data) for kind, at_s, data in events)
+    return History.of(Event(kind, at_s, data) for kind, at_s, data in events)
 
 
 def test_an_isolation_includes_all_its_events():
@@ -451,7 +451,7 @@ def test_an_isolation_includes_all_its_events():
         (E.RENEWAL_VERIFIED, 801.0, {"key": "renew-2", "node": "n1"}),
         (E.RESTORATION_INTENDED, 1000.0, {"key": "restore-3", "node": "n1", "reason": "clean"}),
         (E.RESTORATION_VERIFIED, 1001.0, {"key": "restore-3", "node": "n1"}),
-    ).isolations
+    ).isolations.steps
     times = isolation.intended_at_s, isolation.applied_at_s, isolation.verified_at_s, isolation.restored_at_s
     assert times == (10.0, 10.5, 11.0, 1001.0)
     assert (isolation.until_s, isolation.renewals, isolation.return_reason) == (1700.0, 1, "clean")
@@ -465,13 +465,13 @@ def test_a_failed_isolation_is_not_verified():
         (E.ISOLATION_INTENDED, 10.0, INTENT),
         (E.ACTION_REFUSED, 10.0, {"key": "isolate-1", "reason": "no"}),
         (E.ISOLATION_FAILED, 10.0, {"key": "isolate-1", "node": "n1", "reason": "no"}),
-    ).isolations
+    ).isolations.steps
     assert (failed.failure, failed.verified, failed.out) == ("no", False, False)
     (isolated,) = timeline_of(
         (E.ISOLATION_INTENDED, 10.0, INTENT),
         (E.ISOLATION_VERIFIED, 11.0, {"key": "isolate-1", "node": "n1"}),
         (E.ISOLATION_FAILED, 90.0, {"key": "restore-2", "node": "n1", "reason": "not seen"}),
-    ).isolations
+    ).isolations.steps
     assert (isolated.failure, isolated.verified, isolated.out) == (None, True, True)
 
 
@@ -482,7 +482,7 @@ def test_a_node_isolated_twice_has_two_entries():
         (E.ISOLATION_VERIFIED, 11.0, {"key": "isolate-1", "node": "n1"}),
         (E.ISOLATION_EXPIRED, 50.0, {"node": "n1", "reason": "the plant shows it in service"}),
         (E.ISOLATION_INTENDED, 60.0, {**INTENT, "key": "isolate-2", "offence": 2}),
-    ).isolations
+    ).isolations.steps
     assert (first.restored_at_s, first.return_reason) == (50.0, "the plant shows it in service")
     assert (second.out, second.offence, second.verified) == (True, 2, False)
 
@@ -495,7 +495,7 @@ def test_an_isolation_caused_by_a_probe_names_it():
         (E.ISOLATION_EXPIRED, 20.0, {"node": "n1", "reason": "x"}),
         (E.PROBE_ENDED, 30.0, {"probe": "dissonance", "result": {}}),
         (E.ISOLATION_INTENDED, 60.0, {**INTENT, "key": "isolate-2"}),
-    ).isolations
+    ).isolations.steps
     assert (first.probe, second.probe) == ("dissonance", None)
 
 
@@ -507,7 +507,7 @@ def test_answers_to_unknown_keys_are_ignored():
         (E.TRIAL_KEPT, 3.0, {"trial": 9, "measured": {}}),
         (E.RENEWAL_VERIFIED, 4.0, {"key": "renew-1", "node": "n1"}),
     )
-    assert result.isolations == result.trials == result.blocked == ()
+    assert result.isolations.steps == result.trials.all == result.blocked == []
 
 
 @pytest.mark.parametrize(

@@ -14,8 +14,8 @@ from controller.commands.screens.explanation import explanation
 from controller.commands.screens.status import status
 from controller.views.alerting.message_texts import Description, end_lines
 from controller.views.answers.servers import OUT_ELSEWHERE
+from controller.views.history.history import History
 from controller.views.report.event_text import sentence
-from controller.views.report.problem_history import problems_in
 from state.machine.event import Event, EventKind
 from state.problems.problem import Condition, SubjectKind
 from state.problems.server_conditions import BLOCKED
@@ -23,6 +23,13 @@ from state.problems.server_conditions import BLOCKED
 pytestmark = pytest.mark.quick
 
 KEYS = {"isolation": {"routes_by_key": True}}
+
+
+def problems_in(recorded, present=()):
+    problems = History.of(recorded).problems
+    for event in present:
+        problems.apply(event, is_recorded=False)
+    return problems.all
 
 
 def printed(screen):

@@ -7,9 +7,9 @@ from benchmarked_fleets import compared
 from governed_together import Run, all_governed, governs, own_result  # noqa: F401 - fixtures that pytest finds here
 
 from controller.config import loader
+from controller.views.history.history import History
 from controller.views.report.event_text import lack_of_room, sentence
-from controller.views.report.isolation_history import IsolationHistory
-from controller.views.report.timeline import timeline, undone_isolations
+from controller.views.status.isolation_review import undone_isolations
 from metrics.fleet.activity import ActivityEvidence
 from state.journal.journal import restored
 from state.machine.event import EventKind
@@ -91,7 +91,7 @@ def test_in_doubt_the_weight_is_lowered_in_steps():
     assert first["added_rate"] == pytest.approx((1.0 - steps[0]) * service.rate, rel=0.3)
     assert f"room for about {first['added_rate']:.0f} more requests a second" in lack_of_room(first)
     assert governed.governor.state.nodes["web1"].offences == 1
-    assert undone_isolations(IsolationHistory.of(governed.events))["of"] == 1
+    assert undone_isolations(History.of(governed.events))["of"] == 1
 
 
 @pytest.mark.quick
@@ -348,7 +348,7 @@ def test_a_drain_that_overloads_the_others_is_undone():
     assert undoing.data["harm_after_s"] > 2.0 * undoing.data["harm_before_s"]
     assert not any(server.drained or server.on_probation for server in governed.servers.servers)
     assert "users fare worse" in sentence(undoing)
-    assert timeline(governed.events).isolations[0].helped is False
+    assert History.of(governed.events).isolations.steps[0].helped is False
     governed.run(160.0)
     assert len(governed.drains()) == 1
     assert undoing.data["cause"] == ReturnCause.OVERLOAD

@@ -4,8 +4,9 @@ from dataclasses import replace
 
 import pytest
 
+from controller.views.history.history import History
+from controller.views.history.isolations import Ending
 from controller.views.report.event_text import sentence
-from controller.views.report.isolation_history import Ending, IsolationHistory
 from state.machine.event import EventKind as E
 from state.machine.return_causes import ReturnCause
 from state.machine.server_machine import Stage
@@ -38,7 +39,7 @@ def test_a_drain_that_helped_keeps_its_verdict_when_it_is_undone():
     drain_peer(governed)
     assert governed.until(E.RESTORATION_INTENDED).data["cause"] == ReturnCause.OVERLOAD
     governed.tick()
-    (isolation,) = IsolationHistory.of(governed.events).isolations
+    (isolation,) = History.of(governed.events).isolations.all
     assert isolation.helped is True
     assert isolation.ending is Ending.NEEDED
     assert_full_weight_on_probation(governed)
@@ -81,7 +82,7 @@ def test_a_server_that_is_partly_needed_returns_with_that_part():
     weights = [weight.value for weight in governed.servers.table.values()]
     assert 3 * weights[0] / sum(weights) == pytest.approx(returned.data["earned_share"], abs=0.05)
     assert 0.1 < returned.data["earned_share"] < 0.5
-    assert IsolationHistory.of(governed.events).isolations[0].ending is Ending.NEEDED
+    assert History.of(governed.events).isolations.all[0].ending is Ending.NEEDED
 
 
 def test_a_probation_does_not_advance_while_the_needed_server_is_down():

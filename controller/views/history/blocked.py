@@ -3,6 +3,9 @@
 from dataclasses import asdict, dataclass
 from typing import Any
 
+from state.machine import event_fields as ev
+from state.machine.event import Event
+
 
 @dataclass(frozen=True, slots=True)
 class Blocked:
@@ -15,6 +18,15 @@ class Blocked:
     limit: float
     at_s: float
     servers: int = 0  # as in a `Refusal`
+
+    @classmethod
+    def of(cls, event: Event[ev.IsolationBlocked]) -> Blocked:
+        """Return the refusal that an event records."""
+        data = event.data
+        guard = str(data["guard"])
+        return cls(
+            data["subject"], data["gravity"], guard, data["observed"], data["limit"], event.at_s, data.get("servers", 0)
+        )
 
     def as_dict(self) -> dict[str, Any]:
         """The fields that reports and proposals have."""

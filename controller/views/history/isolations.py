@@ -1,21 +1,22 @@
-"""Rebuilds the isolations from the journal's events, for reports, explanations, backtests and counters.
+"""Keeps the isolations of a `History`.
 
 An isolation is a server's moves from entering the isolated stages to leaving them, and its ending is a name for the
-last one. `state/journal/moves.py` supplies the moves, so the history is the same live, in a report and from an old
-journal. Events must be in the journal's order. One that fits no isolation, as in a part of a journal, is ignored.
+last one.
 """
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum
-from typing import Any, Self
+from typing import Any, cast
 
 from controller.views.report.documents import StepFields
 from controller.views.report.event_text import harm, journaled_verdict
 from metrics.spared_estimate import IsolationOutcome
 from state.journal.moves import ABANDONED, FAILED, Move, ServerStages, cause_of
 from state.journal.records import POLICY, Intent, IntentKind
+from state.machine import event_fields as ev
 from state.machine.event import Event, EventKind
+from state.machine.event_fields import is_a
 from state.machine.return_causes import ReturnCause
 from state.machine.server_machine import ISOLATED, STEPS, Stage, Trigger
 
@@ -80,7 +81,7 @@ class Step:
     weight_share: float | None = None  # the share of its requests that the node kept; None if it got none
     is_next_step: bool = False  # it continues an isolation
     is_abandoned: bool = False
-    intent: Mapping[str, Any] = field(default_factory=dict)  # the data of its ISOLATION_INTENDED
+    intent: ev.IsolationIntended = field(kw_only=True)
 
     @property
     def verified(self) -> bool:
@@ -205,48 +206,37 @@ class Isolation:
         return next((step.helped for step in reversed(self.steps) if step.helped is not None), None)
 
 
-class IsolationHistory:
+class Isolations:
     """The isolations that the events so far have recorded.
 
     Args:
         keeps_past: False to forget an isolation at its end, so that a daemon's memory does not grow.
 
     Attributes:
-        isolations: oldest first, including those that had no effect; empty without `keeps_past`.
+        all: oldest first, including those that had no effect; empty without `keeps_past`.
         steps: the steps of all isolations, oldest first.
     """
 
     def __init__(self, *, keeps_past: bool = True) -> None:
-        self.isolations: list[Isolation] = []
+        self.all: list[Isolation] = []
         self.steps: list[Step] = []
         self._keeps_past = keeps_past
-        self._is_empty = True
-        self._servers = ServerStages({}, {})
         self._verified: dict[str, Isolation] = {}  # by node, the latest isolation with a verified step
         self._pending: dict[str, Isolation] = {}  # by node, the isolation whose last step is under way
-        self._probes: dict[str, str] = {}  # by node, the open probe that makes it fail
-
-    @classmethod
-    def of(cls, events: Iterable[Event]) -> Self:
-        """The history after these events."""
-        history = cls()
-        for event in events:
-            history.apply(event)
-        return history
 
     def current(self, node: str) -> Isolation | None:
         """The isolation of a node that has not ended; None without one."""
         isolation = self._pending.get(node) or self._verified.get(node)
         return isolation if isolation is not None and isolation.end is None else None
 
-    def apply(self, event: Event) -> Isolation | None:
-        """Add the next event; returns the isolation that it is about, or None."""
-        self._note_context(event)
-        intent = self._servers.intents.get(event.data.get("key", ""))
-        move = self._servers.follow(event)
-        if event.kind is EventKind.ISOLATION_INTENDED:
-            return self._add_step(event)
-        node = event.data.get("node", "") if intent is None else intent.node
+    def apply(self, event: Event, move: Move | None, intent: Intent | None, probe: str | None) -> Isolation | None:
+        """Add the next event, and return the isolation that it is about, or None.
+
+        `intent` is the action that the event answers, and `probe` the self-test that makes its node fail.
+        """
+        if is_a(event, ev.IsolationIntended):
+            return self._add_step(_step_of(event.data, event.at_s, probe))
+        node = event.node if intent is None else intent.node
         isolation = self._pending.get(node) or self._verified.get(node)
         if isolation is None:
             return None
@@ -261,25 +251,25 @@ class IsolationHistory:
             self._verified.pop(node, None)
         return current or isolation
 
-    def _note_context(self, event: Event) -> None:
-        data = event.data
-        if event.kind is EventKind.PROBE_INTENDED:
-            self._probes[data.get("node", "")] = data["probe"]
-        elif event.kind is EventKind.PROBE_ENDED:
-            self._probes = {node: probe for node, probe in self._probes.items() if probe != data["probe"]}
-        elif event.kind is EventKind.SNAPSHOT and self._is_empty:
-            self._adopt(data.get("state", {}))
-        self._is_empty = False
+    def adopt(self, state: Mapping[str, Any], servers: ServerStages) -> None:
+        """Continue the isolations of a snapshot, before which the events were dropped; they are not listed."""
+        records = dict(state.get("nodes", {}))
+        for key, intent in servers.intents.items():
+            if intent.kind is IntentKind.ISOLATE:
+                self._pending[intent.node] = _recorded_isolation(intent.node, records[intent.node])
+                records[intent.node] = state["intents"][key].get("previous_record", {})
+        for node, record in servers.stages.items():
+            if record.stage in ISOLATED:
+                self._verified[node] = _recorded_isolation(node, records[node])
 
-    def _add_step(self, event: Event) -> Isolation:
-        step = _step_of(event.data, event.at_s, self._probes.get(event.data.get("node", "")))
+    def _add_step(self, step: Step) -> Isolation:
         isolation = self.current(step.node)
         if isolation is not None and step.is_next_step:
             isolation.steps.append(step)
         else:
             isolation = Isolation([step])
             if self._keeps_past:
-                self.isolations.append(isolation)
+                self.all.append(isolation)
         if self._keeps_past:
             self.steps.append(step)
         self._pending[step.node] = isolation
@@ -300,23 +290,11 @@ class IsolationHistory:
             return
         step.is_abandoned = move.cause == ABANDONED
         if keeps_earlier_step or not step.is_abandoned:
-            step.failure = event.data.get("reason", "")
+            step.failure = event.reason or ""
         if keeps_earlier_step and isolation is earlier:
             isolation.steps.pop()  # only `self.steps` lists it
         else:
             isolation.end = move
-
-    def _adopt(self, state: Mapping[str, Any]) -> None:
-        """Continue the isolations of a snapshot, before which the events were dropped; they are not listed."""
-        self._servers.load(state)
-        records = dict(state.get("nodes", {}))
-        for key, intent in self._servers.intents.items():
-            if intent.kind is IntentKind.ISOLATE:
-                self._pending[intent.node] = _recorded_isolation(intent.node, records[intent.node])
-                records[intent.node] = state["intents"][key].get("previous_record", {})
-        for node, record in self._servers.stages.items():
-            if record.stage in ISOLATED:
-                self._verified[node] = _recorded_isolation(node, records[node])
 
 
 def _note_move(isolation: Isolation, move: Move, event: Event) -> None:
@@ -326,7 +304,7 @@ def _note_move(isolation: Isolation, move: Move, event: Event) -> None:
         if move.trigger is not Trigger.VANISHED:
             step = isolation.steps[-1]
             step.restored_at_s = move.at_s
-            step.return_reason = event.data.get("reason", step.return_reason)
+            step.return_reason = step.return_reason if event.reason is None else event.reason
     elif move.source is Stage.PROBATION and move.stage is not Stage.PROBATION:
         isolation.probation_end = move
 
@@ -351,26 +329,27 @@ def _note_details(isolation: Isolation, event: Event, intent: Intent | None) -> 
     verdict = journaled_verdict(event)
     if verdict is not None and (event.kind is EventKind.ISOLATION_JUDGED or isolation.helped is None):
         step.helped, step.benefit = verdict
-    match event.kind:
-        case EventKind.ACTION_APPLIED if intent is not None and intent.kind is IntentKind.ISOLATE:
-            step.applied_at_s = event.at_s
-        case EventKind.RENEWAL_VERIFIED if intent is not None:
-            step.until_s = intent.until_s
-            step.renewals += 1
-        case EventKind.RESTORATION_INTENDED:
-            step.return_reason = event.data["reason"]
-            if isolation.return_decided_at_s is None:
-                isolation.return_decided_at_s = event.at_s
-            if cause_of(event) == ReturnCause.OVERLOAD:
-                isolation.harm = harm(event.data)
-                isolation.undone_at_s = event.at_s
+    if event.kind is EventKind.ACTION_APPLIED and intent is not None and intent.kind is IntentKind.ISOLATE:
+        step.applied_at_s = event.at_s
+    elif event.kind is EventKind.RENEWAL_VERIFIED and intent is not None:
+        step.until_s = intent.until_s
+        step.renewals += 1
+    elif is_a(event, ev.RestorationIntended):
+        step.return_reason = event.reason
+        if isolation.return_decided_at_s is None:
+            isolation.return_decided_at_s = event.at_s
+        if cause_of(event) == ReturnCause.OVERLOAD:
+            isolation.harm = harm(event.data)
+            isolation.undone_at_s = event.at_s
 
 
 def _recorded_isolation(node: str, record: Mapping[str, Any]) -> Isolation:
-    return Isolation([_step_of({**record, "node": node}, record.get("isolated_s", 0.0), None)])
+    """The isolation in a snapshot. Its `NodeRecord` has some fields of the event that has begun it."""
+    intent = cast("ev.IsolationIntended", {**record, "node": node})
+    return Isolation([_step_of(intent, record.get("isolated_s", 0.0), None)])
 
 
-def _step_of(intent: Mapping[str, Any], at_s: float, probe: str | None) -> Step:
+def _step_of(intent: ev.IsolationIntended, at_s: float, probe: str | None) -> Step:
     return Step(
         key=intent.get("key", ""),
         node=intent.get("node", ""),

@@ -1,18 +1,18 @@
-"""Lists the problems that a daemon has reported, from their events. Both reports show this list."""
+"""Keeps the problems that a daemon has reported, for a `History`."""
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass, field
-from itertools import chain
 from typing import TYPE_CHECKING
 
 from metrics.number_text import counted
 from metrics.time_text import iso_time
+from state.machine import event_fields as ev
 from state.machine.event import Event, EventKind
 
 if TYPE_CHECKING:
     from controller.views.answers.service_report import ReportedProblemFields
 
-PROBLEM_KINDS = frozenset({EventKind.PROBLEM_OPENED, EventKind.PROBLEM_CHANGED, EventKind.PROBLEM_ENDED})
+PROBLEM_KINDS = ev.kinds_of(ev.OfProblem)
 CRITICAL = "critical"
 
 
@@ -66,16 +66,19 @@ class ReportedProblem:
         }
 
 
-def problems_in(events: Iterable[Event], present: Iterable[Event] = ()) -> list[ReportedProblem]:
-    """Return the problems of these events, oldest first. A change that a crash has repeated counts once.
+class ReportedProblems:
+    """The problems in the events so far. A change that a crash has repeated counts once."""
 
-    `present` has an event for each open problem as it is now, since its beginning may be older than `events`.
-    """
-    problems: dict[tuple[str, float], ReportedProblem] = {}
-    marked = chain(((event, True) for event in events), ((event, False) for event in present))
-    for event, is_recorded in marked:
-        if event.kind not in PROBLEM_KINDS:
-            continue
+    def __init__(self) -> None:
+        self._problems: dict[tuple[str, float], ReportedProblem] = {}
+
+    @property
+    def all(self) -> list[ReportedProblem]:
+        """The problems, oldest first."""
+        return sorted(self._problems.values(), key=lambda problem: problem.since_s)
+
+    def apply(self, event: Event[ev.OfProblem], *, is_recorded: bool = True) -> None:
+        """Add the next event. One that is not recorded describes an open problem as it is now."""
         data = event.data
         text = data.get("text") or data["about"] or "IACE"
         since_s = data["since_clock_s"]
@@ -83,7 +86,7 @@ def problems_in(events: Iterable[Event], present: Iterable[Event] = ()) -> list[
             data["about"], data["about_kind"], data.get("services", ()), since_s, data["severity"], text
         )
         first.is_text_old = is_recorded and bool(data.get("text"))
-        problem = problems.setdefault((data["problem"], since_s), first)
+        problem = self._problems.setdefault((data["problem"], since_s), first)
         if data["severity"] == CRITICAL and problem.severity != CRITICAL:
             problem.severity = CRITICAL
             problem.text = text
@@ -93,7 +96,6 @@ def problems_in(events: Iterable[Event], present: Iterable[Event] = ()) -> list[
         if data["alert"] not in problem.alerts:
             problem.alerts.append(data["alert"])
         problem.until_s = data.get("until_clock_s", problem.until_s)
-    return sorted(problems.values(), key=lambda problem: problem.since_s)
 
 
 def problems_text(severities: Sequence[str]) -> str:

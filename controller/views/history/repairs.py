@@ -1,12 +1,14 @@
-"""Rebuilds the repairs from the journal's events, and says how often each step has helped, and for how long."""
+"""Keeps the repairs of a `History`, and says how often each step has helped, and for how long."""
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
 from statistics import median
 
 from controller.views.answers.service_report import RepairStepFields
 from state.journal.repair_records import Purpose, RepairStage
+from state.machine import event_fields as ev
 from state.machine.event import Event, EventKind
+from state.machine.event_fields import is_a
 
 OUTCOMES = (RepairStage.HELPED, RepairStage.NOT_HELPED, RepairStage.ABANDONED)
 
@@ -32,31 +34,38 @@ class Repair:
 
 def outcome_of(event: Event) -> RepairStage | None:
     """The outcome of the repair that an event ends; None for other events."""
-    if event.kind is EventKind.REPAIR_JUDGED:
+    if is_a(event, ev.RepairJudged):
         return RepairStage.HELPED if event.data["helped"] else RepairStage.NOT_HELPED
     return RepairStage.ABANDONED if event.kind is EventKind.REPAIR_ABANDONED else None
 
 
-def repairs_in(events: Iterable[Event]) -> list[Repair]:
-    """The repairs in these events, oldest first, without those of servers that did not look bad."""
-    repairs: list[Repair] = []
-    latest: dict[str, Repair] = {}
-    without_fault: dict[str, bool] = {}
-    for event in events:
-        data = event.data
-        node = str(data.get("node") or data.get("subject") or "")
-        repair = latest.get(node)
-        if event.kind is EventKind.REPAIR_STARTED:
-            without_fault[node] = not data["has_fault"]
-        elif event.kind is EventKind.REPAIR_PROGRAM_INTENDED and data["purpose"] == Purpose.REPAIR:
-            latest[node] = Repair(node, data["step"], data["program"], event.at_s)
-            repairs += [] if without_fault.get(node) else [latest[node]]
+class Repairs:
+    """The repairs in the events so far.
+
+    Attributes:
+        all: oldest first, without those of servers that did not look bad.
+    """
+
+    def __init__(self) -> None:
+        self.all: list[Repair] = []
+        self._latest: dict[str, Repair] = {}
+        self._has_fault: dict[str, bool] = {}
+
+    def apply(self, event: Event) -> None:
+        """Add the next event."""
+        node = event.subject
+        repair = self._latest.get(node)
+        if is_a(event, ev.RepairStarted):
+            self._has_fault[node] = event.data["has_fault"]
+        elif is_a(event, ev.RepairProgramIntended) and event.data["purpose"] == Purpose.REPAIR:
+            self._latest[node] = Repair(node, event.data["step"], event.data["program"], event.at_s)
+            if self._has_fault.get(node, True):
+                self.all.append(self._latest[node])
         elif repair is not None and repair.outcome is None:
             repair.outcome = outcome_of(event)
         elif repair is not None and event.kind is EventKind.GRAVITY_WELL_CONFIRMED:
             repair.relapsed_at_s = event.at_s
-            del latest[node]
-    return repairs
+            del self._latest[node]
 
 
 def step_results(repairs: Sequence[Repair], now_s: float) -> list[RepairStepFields]:
