@@ -73,13 +73,11 @@ class RecordedFleet:
         self._traffic = traffic_in(recording, self._signals)
         self.shows_load = bool(self._traffic)
 
-    def observations(self, settings: ReplaySettings, may_skip: Callable[[], bool]) -> Iterator[Observation]:
-        """The rows of the recording, oldest first. Quiet ones are left out while the caller `may_skip` them."""
+    def observations(self, settings: ReplaySettings) -> Iterator[Observation]:
+        """The rows of the recording, oldest first."""
         readers = SignalReaders(self._recording, self._signals, self._topology, settings)
         all_nodes = np.ones(len(self._topology.nodes), np.bool_)
         for end, now_s in enumerate(self._recording.times_s.tolist(), start=1):
-            if readers.is_quiet[end - 1] and may_skip():
-                continue
             counts, differences = readers.read(end)
             fleet = apply_excuses(Fleet(Servers(all_nodes, all_nodes, ~all_nodes), counts), self._topology, differences)
             observation = Observation(end, now_s, now_s, {}, self._topology, fleet=fleet)
@@ -258,11 +256,7 @@ def _replay(
     rivals = [
         FleetReplay([config], bad, is_learned=True, foresees_capacity=fleet.shows_load) for config in rival_configs
     ]
-
-    def may_skip() -> bool:
-        return not (traffic or at_s) and all(fleet_replay.is_idle for fleet_replay in (replay, *rivals))
-
-    readings = [fleet.observations(ReplaySettings.of(config), may_skip) for config in configs]
+    readings = [fleet.observations(ReplaySettings.of(config)) for config in configs]
     rows = zip(*fleet.requests_and_errors() if traffic else (), strict=True)
     for observation, *further in zip(*readings, strict=True):
         findings = replay.take(observation)

@@ -12,7 +12,6 @@ from collections.abc import Callable, Sequence
 import numpy as np
 from numpy.typing import NDArray
 
-from controller.backtest.quiet_rows import QuietRows
 from controller.backtest.recorded_signals import (
     Meaning,
     RecordedSignal,
@@ -45,6 +44,7 @@ from metrics.observation import (
     Topology,
     Traffic,
 )
+from metrics.small_arrays import has_all
 from metrics.time_text import duration
 
 ERRORS_WORSE_BY = 0.02  # as the live signal of errors has it
@@ -58,11 +58,7 @@ _Reader = Callable[[Sequence[int], int], Sequence[RequestCounts | GaugeValues]]
 
 
 class SignalReaders:
-    """Reads these signals of a recording row by row; the servers of a cluster of the topology are peers.
-
-    Attributes:
-        is_quiet: bool[T], the rows that need not be read.
-    """
+    """Reads these signals of a recording row by row; the servers of a cluster of the topology are peers."""
 
     def __init__(
         self, recording: Recording, signals: Sequence[RecordedSignal], topology: Topology, settings: ReplaySettings
@@ -81,12 +77,9 @@ class SignalReaders:
         self._has_data: NDArray[np.bool_] = np.any(np.isfinite(recording.values), axis=2)
         first_s = recording.times_s[self._has_data.argmax(axis=0)]
         self._joins = first_s > first_s.min() + self._windows_s[-1]
-        self._quiet_rows = QuietRows(recording.times_s, self._step_s, self._members)
-        self._quiet_rows.check_presence(self._has_data)
         statuses = self._statuses()
         self._read_rejections = None if statuses is None else self._rejections(statuses)
         self._readers = [self._reader(signal, statuses) for signal in signals]
-        self.is_quiet = self._quiet_rows.result(float(self._warm_up_s.max()))
 
     def read(self, end: int) -> tuple[Counts, list[Difference]]:
         """Take in a further row, which is the one before `end`; returns its signals, and what they prove."""
@@ -136,7 +129,6 @@ class SignalReaders:
                 rounding[servers] = rounding_unit(self._recording.values[:, servers][:, :, signal.bad])
         if _is_duration(signal, self._recording.values):
             return self._durations(signal.name, values, rounding, statuses)
-        self._quiet_rows.keep_all()
         level = UsualLevel(self._service_of, rounding, signal.meaning.value)
         names = (signal.name, f"{signal.name} over {duration(self._windows_s[-1])}")
 
@@ -148,7 +140,6 @@ class SignalReaders:
 
     def _errors(self, name: str, errors: Floats, requests: Floats) -> _Reader:
         judge = AnswerJudge([Symptom.ERRORS], self._service_of, self._step_s, self._joins)
-        self._quiet_rows.check_answers(Symptom.ERRORS, errors, requests)
 
         def read(begins: Sequence[int], end: int) -> list[RequestCounts]:
             judge.add(requests[end - 1], {Symptom.ERRORS: errors[end - 1]})
@@ -169,7 +160,6 @@ class SignalReaders:
         divisor: Floats = np.where(requests > 0.0, requests, np.nan)
         bad_share: Floats = np.fmax(bad / divisor, 0.0)
         bad_share = np.fmin(bad_share, 1.0)
-        self._quiet_rows.check_durations(values, requests)
 
         def read(begins: Sequence[int], end: int) -> list[GaugeValues]:
             judge.add(values[end - 1], requests[end - 1], bad_share[end - 1])
@@ -182,8 +172,6 @@ class SignalReaders:
         """Return the reader of statuses. The signal is there from the first server on that is found to reject."""
         judge = AnswerJudge([Symptom.REDIRECTS, Symptom.REJECTED], self._service_of, self._step_s, self._joins)
         (redirects, rejections, _, answers), has_rejected = statuses, np.zeros(len(self._service_of), np.bool_)
-        self._quiet_rows.check_answers(Symptom.REDIRECTS, redirects, answers)
-        self._quiet_rows.check_answers(Symptom.REJECTED, rejections, answers)
 
         def read(begins: Sequence[int], end: int) -> list[RequestCounts]:
             judge.add(answers[end - 1], {Symptom.REDIRECTS: redirects[end - 1], Symptom.REJECTED: rejections[end - 1]})
@@ -309,7 +297,7 @@ def rounding_unit(values: Floats) -> float:
 
 def latest_values(rows: Floats) -> Floats:
     """The last known value of each column."""
-    if np.isfinite(rows[-1]).all():
+    if has_all(np.isfinite(rows[-1])):
         return np.asarray(rows[-1])
     latest = np.where(np.isfinite(rows), np.arange(len(rows))[:, np.newaxis], 0).max(axis=0)
     values: Floats = rows[latest, np.arange(rows.shape[1])]
@@ -317,7 +305,7 @@ def latest_values(rows: Floats) -> Floats:
 
 
 def _in_windows(rows: Floats, begins: Sequence[int], end: int) -> Floats:
-    return np.stack([sum_of_known(rows[begin:end]) for begin in begins])
+    return np.array([sum_of_known(rows[begin:end]) for begin in begins])
 
 
 def _is_duration(signal: RecordedSignal, values: Floats) -> bool:

@@ -14,6 +14,7 @@ from controller.recordings.recording import Recording
 from metrics.observation import (
     Floats,
 )
+from metrics.small_arrays import has_all
 
 SHARE_MAX = 2.0  # a higher share is in percent; those of rates may exceed 1 a little
 _PER_SECOND = re.compile(r"(\b|_)i?rate|per_?s(ec|_|\b)|/ ?s|[rq]ps", re.IGNORECASE)
@@ -184,7 +185,7 @@ def summed(values: Floats, metrics: Sequence[int]) -> Floats:
 
 def sum_of_known(rows: Floats) -> Floats:
     """The sum of float64[rows, ...]; NaN where nothing is known."""
-    if len(rows) and np.isfinite(total := rows.sum(axis=0)).all():  # as usual, and five times as fast
+    if len(rows) and has_all(np.isfinite(total := rows.sum(axis=0))):  # as usual, and five times as fast
         return np.asarray(total)
     return np.where(np.isfinite(rows).any(axis=0), np.nansum(rows, axis=0), np.nan)
 

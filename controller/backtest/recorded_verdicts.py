@@ -23,6 +23,7 @@ from metrics.observation import (
     RequestCounts,
     SlowerServers,
 )
+from metrics.small_arrays import has_any
 
 
 class _RowJudge:
@@ -36,6 +37,8 @@ class _RowJudge:
 
     def differences(self, nodes: Sequence[str], gauge: str = "") -> list[Difference]:
         """Return what is proven of these servers, with its excuses; `gauge` names the signal if it is one."""
+        if not has_any(self._detector.is_proven):
+            return []
         differences = []
         for hypothesis, server in np.argwhere(self._detector.is_showing()).tolist():
             symptom = Symptom(self._detector.hypotheses.symptom[hypothesis])
@@ -45,6 +48,8 @@ class _RowJudge:
 
     def _shown(self) -> list[tuple[int, int]]:
         """The servers that show a fault, and for each the hypothesis of its largest one."""
+        if not has_any(self._detector.is_proven):
+            return []
         is_showing = self._detector.is_showing()
         servers = np.flatnonzero(is_showing.any(axis=0))
         return [(server, int(is_showing[:, server].argmax())) for server in servers.tolist()]
@@ -93,16 +98,19 @@ class DurationJudge(_RowJudge):
         Bad answers may be quick or not. In doubt, those beyond the best server's took no time at a peer, and as long
         as the others at the server that is judged.
         """
-        group, durations = self._empty.group, durations + self._empty.tolerated / 2.0
+        group = self._empty.group
+        durations = durations + self._empty.tolerated / 2.0
         is_timed = (durations > 0.0) & (durations < np.inf) & ~(requests <= 0.0)
         good = np.ones(len(group))
-        if bad_share.any():
+        if has_any(bad_share):
             least = group_quantile(np.where(is_timed, bad_share, np.nan), group, 0.0)[group]
             good = np.fmin((1.01 - bad_share) / (1.01 - least), 1.0)
         sums = self._empty.sums.copy()
         # The noise of a row does not fall for ever with its requests, least of all that of a quantile.
-        sums[Sum.REQUESTS] = sums[Sum.TIMED] = np.fmin(requests, 4.0 * PRESENT_REQUESTS).clip(min=1.0) * good * is_timed
-        evidence, levels = sums.copy(), np.log(np.where(is_timed, durations, 1.0))
+        counted = np.fmin(requests, 4.0 * PRESENT_REQUESTS)
+        sums[Sum.REQUESTS] = sums[Sum.TIMED] = np.maximum(counted, 1.0) * good * is_timed
+        evidence = sums.copy()
+        levels = np.log(np.where(is_timed, durations, 1.0))
         evidence[Sum.LOG_DURATION] = sums[Sum.TIMED] * levels
         sums[Sum.LOG_DURATION] = sums[Sum.TIMED] * (levels - np.log(good))
         self._detector.add(self._empty._replace(sums=sums, blamable=evidence))

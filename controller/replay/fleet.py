@@ -163,11 +163,6 @@ class FleetReplay:
         return reading
 
     @property
-    def is_idle(self) -> bool:
-        """Whether no configuration suspects a server, or remembers one as bad."""
-        return all(candidate.governor.is_idle for candidate in self._candidates)
-
-    @property
     def moments(self) -> list[SuspectsAt]:
         """The suspects at the requested times, as JSON values; BadDataError if one is after the last tick."""
         return self._requests.results()

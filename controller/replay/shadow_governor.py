@@ -3,7 +3,7 @@
 import math
 import statistics
 from array import array
-from collections import Counter, deque
+from collections import Counter
 from collections.abc import Callable, Iterator, Sequence, Set as AbstractSet
 from dataclasses import replace
 from typing import NamedTuple, cast
@@ -40,7 +40,6 @@ from state.journal.incidents import ServerFault
 from state.journal.records import DurableState
 from state.machine import event_fields as ev
 from state.machine.event import Event, EventKind, Fields
-from state.nodes.evidence.workload import HISTORY_TICKS
 from state.nodes.isolation import ROUNDING, Mode
 
 GAP_STEPS_MAX = 10  # a longer gap in a recording counts as so many of its usual steps
@@ -115,8 +114,6 @@ class ShadowGovernor:
         self._bad_until_s: dict[tuple[NodeId, float], float] = {}  # by the server and the start of each fault
         self._services: dict[NodeId, str] = {}  # of the servers of a fleet that were bad
         self._is_fleet = False
-        self._omitted = deque[Assessment](maxlen=HISTORY_TICKS)  # the latest ticks that it has not decided on
-        self._quiet_ticks = 0  # in a row
         self._last_evidence = LastEvidence()
         # For each tick its time, and the number of bad nodes in service and of others that are out.
         self._times_s = array("d")
@@ -145,34 +142,10 @@ class ShadowGovernor:
         `moment` is the evidence without the effect of isolations, from which incidents follow.
         """
         self._note_tick(assessment, moment, bad)
-        self._quiet_ticks = self._quiet_ticks + 1 if self._is_quiet(assessment) else 0
-        if self._quiet_ticks > HISTORY_TICKS:
-            self._omitted.append(assessment)
-            return []
         earlier = len(self._decisions)
-        # The governor estimates queues and capacity from the time before a fault, so it catches up on that.
-        while self._omitted:
-            omitted = self._omitted.popleft()
-            self._decide(omitted, None, omitted.plant_time_s)
-        self._decide(assessment, parameters, moment.at_s)
+        self._move_to(moment.at_s)
+        self._loop.replay(assessment, parameters, moment.at_s)
         return self._decisions[earlier:]
-
-    @property
-    def is_idle(self) -> bool:
-        """Whether it had nothing to decide at the latest tick."""
-        return self._quiet_ticks > 0
-
-    def _is_quiet(self, assessment: Assessment) -> bool:
-        """Whether the governor of a fleet has nothing to decide, since no server is suspected or remembered as bad."""
-        findings = assessment.findings
-        state = self._governor.state
-        if findings is None or not self._is_fleet or state.nodes or not is_settled(state):
-            return False
-        return bool(findings.trusted.all() and not findings.above(self._settings.gravity_critical / 2.0).any())
-
-    def _decide(self, assessment: Assessment, parameters: Parameters | None, at_s: float) -> None:
-        self._move_to(at_s)
-        self._loop.replay(assessment, parameters, at_s)
 
     def _move_to(self, now_s: float) -> None:
         self._clock.now_s = now_s

@@ -11,6 +11,7 @@ from metrics.fleet.comparison import Basis, SignalComparison
 from metrics.fleet.model import NATS_MIN, limit_nats
 from metrics.fleet.statistics import TINY, group_median, group_sizes, middle_of_others
 from metrics.observation import Bools, Floats, GaugeValues, Indices
+from metrics.small_arrays import clipped
 
 GAUGE_DEVIATIONS = 6.0  # tolerated in a gauge for a single comparison, in robust standard deviations of the peers
 PRIOR_PEERS = 4.0  # shrinks the spread of few peers towards 0, so that the other limits apply
@@ -27,7 +28,8 @@ def compare_gauge(gauge: GaugeValues, group: Indices, eligible: Bools, busy: Boo
         busy: bool[N], those of them that serve as peers: the value of an idle node is no reference.
     """
     valid = eligible & np.isfinite(gauge.value)
-    medians = np.where(valid, np.mean(middle_of_others(gauge.value, valid & busy, group), axis=0), np.nan)
+    low, high = middle_of_others(gauge.value, valid & busy, group)
+    medians = np.where(valid, (low + high) / 2.0, np.nan)
     own_values = np.where(np.isnan(medians), np.nan, gauge.value)
     chance = GAUGE_DEVIATIONS * limit_nats(group_sizes(group)) / NATS_MIN
     by_chance = chance * _deviation(np.where(valid & busy, gauge.value, np.nan), group)
@@ -36,7 +38,7 @@ def compare_gauge(gauge: GaugeValues, group: Indices, eligible: Bools, busy: Boo
     by_noise = np.maximum(by_chance, TINY)
     tolerated = np.maximum(by_settings, by_noise)
     with np.errstate(over="ignore"):
-        excess = np.clip((own_values - medians) / tolerated, 0.0, EXCESS_MAX)
+        excess = clipped((own_values - medians) / tolerated, 0.0, EXCESS_MAX)
     is_lasting = np.zeros_like(eligible)
     if (lasting_excess := gauge.lasting) is not None:
         is_lasting = (lasting_excess.excess > 0.0) & (excess <= 1.0)

@@ -43,6 +43,11 @@ def group_quantile(values: Floats, group: NDArray[np.integer], share: float) -> 
 def group_median(values: Floats, group: NDArray[np.integer]) -> Floats:
     """float64[groups], the median of each group's known values; NaN without any."""
     sizes = np.bincount(group)
+    if len(sizes) == 1:  # the usual case, in which a plain sort is enough
+        known_values = values[~np.isnan(values)]
+        known_values.sort()
+        count = len(known_values)
+        return np.array([(known_values[(count - 1) // 2] + known_values[count // 2]) / 2.0 if count else np.nan])
     value_count = np.bincount(group[~np.isnan(values)], minlength=len(sizes))
     ordered = values[np.lexsort((values, group))]  # unknown ones come last in each group
     low, high = ordered.take(np.cumsum(sizes) - sizes + np.array([value_count - 1, value_count]) // 2, mode="clip")

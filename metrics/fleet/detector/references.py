@@ -102,7 +102,7 @@ class _Layout(NamedTuple):
     Attributes:
         cells: those of the pairs.
         wholes: those of all servers on `NO_ROUTE`.
-        peers: of the `cells`, followed by the `wholes`.
+        peers: of the `cells`, followed by the `wholes`; only once if these are the same, as without routes.
     """
 
     cells: Indices
@@ -140,11 +140,11 @@ class References:
 
     def usual_levels(self, group: Indices, server: Indices, route: Indices, trust: Floats) -> tuple[Floats, Floats]:
         """The level of the peers on these routes, and the higher one of that and the own past; NaN if it is unknown."""
-        cells, _, peer_cells = self._layout(group, server, route)
+        cells, wholes, peer_cells = self._layout(group, server, route)
         peers = peer_cells.sums(self._memories[:, _DURATIONS], trust[self._server[peer_cells.members]])
         levels = np.fmax(*_levels(peers))
         peers_level = levels[: len(cells)]
-        slack = np.exp(levels[len(cells) :] + _LOG_SLACK)[server]
+        slack = np.exp(levels[-len(wholes) :] + _LOG_SLACK)[server]
         past_level = _levels(self._memories[_PAST, _DURATIONS].take(cells, axis=1))
         higher_level = np.where(past_level > peers_level, past_level, peers_level)
         return _with_slack(peers_level, slack), _with_slack(higher_level, slack)
@@ -164,7 +164,7 @@ class References:
         remembered = np.maximum(self._memories[_PRESENT, Sum.REQUESTS], self._memories[_PAST, Sum.REQUESTS])
         reference = self._reference(peer_cells, remembered, trust)
         by_route = reference.take(slice(len(cells)))
-        overall = reference.take(slice(len(cells), None))
+        overall = reference.take(slice(-len(wholes), None))
 
         has_route = interval.route != NO_ROUTE
         evidence = _without_failures(interval.blamable, is_broken)
@@ -177,6 +177,34 @@ class References:
             expected_bad = sums_by(server, by_route.share * (evidence[Sum.REQUESTS] * has_route), len(group))
         counts = sums_by(server, evidence[: Sum.REQUESTS + 1], len(group))
 
+        timed, peers_level, lag, past_lag = self._lags(interval, evidence[Sum.TIMED], by_route, overall, has_past)
+        return Comparison(
+            totals=totals,
+            requests=counts[Sum.REQUESTS],
+            bad=counts[BY_SYMPTOM],
+            peers_share=clipped(np.maximum(expected_bad / (counts[Sum.REQUESTS] + TINY), overall.share), 0.0, 1.0),
+            share_doubt=1.0 / (overall.requests + 2.0),  # Laplace's rule of succession
+            timed=timed,
+            peers_level=peers_level,
+            lag=lag,
+            past_lag=past_lag,
+        )
+
+    def learn(self, learning: Floats, retention: Floats) -> None:
+        """Add the part `learning` of the latest interval to each server's past, of which the part `retention` stays."""
+        self._memories[_PAST] *= retention[self._server]
+        self._latest *= learning[self._server]
+        self._memories[_PAST] += self._latest
+
+    def _lags(
+        self, interval: Interval, weights: Floats, by_route: _Reference, overall: _Reference, has_past: Bools
+    ) -> Floats:
+        """float64[4, N], the fields of `Comparison` from `timed` on. `weights` are the durations that are evidence."""
+        servers = len(interval.group)
+        if not has_any(weights):
+            return np.zeros((4, servers))
+        server = interval.server
+        cells = self._layout(interval.group, server, interval.route).cells
         slack = np.exp(overall.past_level + _LOG_SLACK)[server]
         own_past = _levels(self._memories[_PAST, _DURATIONS].take(cells, axis=1))
         past_level = np.where(has_past[server] & np.isfinite(own_past), own_past, by_route.past_level)
@@ -185,28 +213,10 @@ class References:
         lag = clipped(level - peers_level, -LAG_MAX, LAG_MAX)
         past_lag = clipped(level - _with_slack(past_level, slack), -LAG_MAX, LAG_MAX)
 
-        weights = evidence[Sum.TIMED]
         weighted = np.array([weights, peers_level * weights, lag * weights, past_lag * weights])
-        sums = sums_by(server, np.where(np.isnan(lag), 0.0, weighted), len(group))
-        timed = sums[0]
-        mean_peers_level, mean_lag, mean_past_lag = sums[1:] / (timed + TINY)
-        return Comparison(
-            totals=totals,
-            requests=counts[Sum.REQUESTS],
-            bad=counts[BY_SYMPTOM],
-            peers_share=clipped(np.maximum(expected_bad / (counts[Sum.REQUESTS] + TINY), overall.share), 0.0, 1.0),
-            share_doubt=1.0 / (overall.requests + 2.0),  # Laplace's rule of succession
-            timed=timed,
-            peers_level=mean_peers_level,
-            lag=mean_lag,
-            past_lag=mean_past_lag,
-        )
-
-    def learn(self, learning: Floats, retention: Floats) -> None:
-        """Add the part `learning` of the latest interval to each server's past, of which the part `retention` stays."""
-        self._memories[_PAST] *= retention[self._server]
-        self._latest *= learning[self._server]
-        self._memories[_PAST] += self._latest
+        sums = sums_by(server, np.where(np.isnan(lag), 0.0, weighted), servers)
+        sums[1:] /= sums[0] + TINY
+        return sums
 
     def _broken_routes(self, wholes: Indices) -> Bools:
         """Return whether each route fails at all servers, at present and in the latest interval together."""
@@ -247,7 +257,8 @@ class References:
         key = (group.tobytes(), server.tobytes(), route.tobytes())
         if key not in self._last_layout:
             cells, wholes = self._cells(group, server, route)
-            self._last_layout = {key: _Layout(cells, wholes, self._peers_of(np.concatenate([cells, wholes])))}
+            both = cells if np.array_equal(cells, wholes) else np.concatenate([cells, wholes])
+            self._last_layout = {key: _Layout(cells, wholes, self._peers_of(both))}
         return self._last_layout[key]
 
     def _peers_of(self, cells: Indices) -> _Peers:

@@ -69,6 +69,8 @@ class FadingMean(PerServerArrays):
 
 def sums_by(key: NDArray[np.integer], values: Floats | Bools, keys: int) -> Floats:
     """float64[rows, keys], the sums of the columns of float64[rows, n] that have each key."""
+    if len(key) == keys and key.tobytes() == _each_once(keys):  # as for counters, which have no routes
+        return values.astype(float)
     rows = len(values)
     cells = key + _row_starts(rows, keys)
     return np.bincount(cells.ravel(), values.ravel(), keys * rows).reshape(rows, keys).astype(float, copy=False)
@@ -79,6 +81,11 @@ def sums_of_peers(values: Floats, group: Indices) -> Floats:
     if not has_any(group):  # unlike `sum`, this rounds as `sums_by` does
         return np.maximum(values.cumsum(axis=1)[:, -1:] - values, 0.0)
     return np.maximum(sums_by(group, values, int(group.max()) + 1).take(group, axis=1) - values, 0.0)
+
+
+@lru_cache(maxsize=64)
+def _each_once(keys: int) -> bytes:
+    return np.arange(keys).tobytes()
 
 
 @lru_cache(maxsize=64)
