@@ -6,7 +6,7 @@
 from dataclasses import dataclass
 from typing import Literal
 
-type ModeName = Literal["observe", "approve", "act"]
+ModeName = Literal["observe", "approve", "act"]  # the values of `Mode`, as the configuration has them
 
 FLAP_OFFENCES = 6  # only for the nodes of a QECS cluster
 

@@ -10,6 +10,7 @@ from pydantic_core import PydanticCustomError
 from controller.runtime.settings_section import Section, number
 from metrics.notation import Notation, is_quantity
 from metrics.parameters import PARAMETER_BOUNDS
+from state.defaults import ModeName
 
 VALUE = "{value}"  # in a command or a line
 
@@ -99,7 +100,7 @@ class ParameterSettings(Section):
     """IACE sets only multiples of it. Not set: of the smallest unit in `min` and `max`, if they have one."""
     choices: tuple[Written, ...] = Field(default=(), strict=False, max_length=100)
     """Its only values, instead of a range: numbers, or words from the lowest to the highest."""
-    mode: Literal["observe", "approve", "act"] | None = None
+    mode: ModeName | None = None
     """Whether IACE never changes it, only after an approval, or by itself. Not set: `plant.mode`."""
     affects: dict[str, Literal["raises", "lowers"]] = Field(default_factory=dict)
     """What a higher value does to the KPIs that it moves, such as `{ wait_ms = "lowers" }`. The search then tries no

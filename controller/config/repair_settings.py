@@ -6,7 +6,7 @@ from pydantic import Field, Strict
 
 from controller.runtime.settings_section import Section, number
 from metrics.probe_hint import HOST_PATTERN
-from state.defaults import RepairDefaults
+from state.defaults import ModeName, RepairDefaults
 
 _REPAIR = RepairDefaults()
 
@@ -30,7 +30,7 @@ class RepairSettings(Section):
     restart_stopped: bool = _REPAIR.restart_stopped
     """Whether IACE also repairs a server that has stopped, once `start_timeout_s` has passed. It cannot tell a crash
     from a stop on purpose."""
-    mode: Literal["observe", "approve", "act"] = _REPAIR.mode
+    mode: ModeName = _REPAIR.mode
     """`observe` only reports a repair that is due, and `approve` waits for `iace approve`. The mode of the service
     applies if it is more cautious."""
     timeout_s: float = number(_REPAIR.timeout_s, "s", gt=0, le=86_400)

@@ -36,7 +36,7 @@ from metrics.kpi import (
     declared,
     with_limits,
 )
-from state.defaults import FLAP_OFFENCES, ClusterHealingDefaults, HealingDefaults, IsolationDefaults
+from state.defaults import FLAP_OFFENCES, ClusterHealingDefaults, HealingDefaults, IsolationDefaults, ModeName
 
 _ISOLATION = IsolationDefaults()
 _HEALING = HealingDefaults()
@@ -121,13 +121,13 @@ class IsolationSettings(Section):
     routes_by_key: bool = _ISOLATION.routes_by_key
     """Whether a key in the request chooses the server although IACE cannot see that, as behind a balancer that a
     program drains."""
-    zone_mode: Literal["observe", "approve", "act"] = _ISOLATION.zone_mode
+    zone_mode: ModeName = _ISOLATION.zone_mode
     """What IACE does about a group of `fleet.group` that is bad as a whole: nothing, or it moves the requests to the
     other groups of the service, after `iace approve` or automatically."""
-    backup_mode: Literal["observe", "approve", "act"] = _ISOLATION.backup_mode
+    backup_mode: ModeName = _ISOLATION.backup_mode
     """What IACE does about the only active server of an HAProxy backend if it is bad and has a healthy `backup`:
     nothing, or it drains the server, after `iace approve` or automatically."""
-    cordon_mode: Literal["observe", "approve", "act"] = _ISOLATION.cordon_mode
+    cordon_mode: ModeName = _ISOLATION.cordon_mode
     """Whether IACE cordons a bad Kubernetes node if it has the permission: never, after `iace approve`, or at once."""
     cordons_max: int = _number(_ISOLATION.cordons_max, "nodes", ge=0)
     """Kubernetes nodes that IACE may keep cordoned at a time."""
@@ -206,7 +206,7 @@ class ServiceSettings(Section):
     over a pattern, and a long pattern over a short one.
     """
 
-    mode: Literal["observe", "approve", "act"] | None = None
+    mode: ModeName | None = None
     """What IACE does about a bad server: `observe` reports it, `approve` waits for `iace approve`, `act` isolates it.
     Not set: `plant.mode`. `[services."*"]` sets it for every service, new ones included."""
     isolation: ServiceIsolation = ServiceIsolation()
@@ -260,7 +260,7 @@ class PlantSettings(Section):
     """Kind of plant: `embedded` runs in this process and in virtual time, `http` is a QECS server or an adapter for a
     program, `program` is any programs whose KPIs are in Prometheus, `replay` observes a recording, `fleet` is any
     servers behind a load balancer."""
-    mode: Literal["observe", "approve", "act"] = "act"
+    mode: ModeName = "act"
     """What IACE does about a bad node or a broken limit: `observe` reports it, `approve` waits for your approval, and
     `act` isolates and heals. A service or a parameter may have its own mode."""
     url: str | None = None

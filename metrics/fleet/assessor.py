@@ -80,7 +80,8 @@ class _FleetLife:
 
     def assess_rest(self, observation: Observation, nodes: Assessment) -> Assessment:
         """The KPIs and anomalies."""
-        (fleet, topology), at_s = fleet_of(observation), observation.plant_time_s
+        fleet, topology = fleet_of(observation)
+        at_s = observation.plant_time_s
         findings = cast("PeerFindings", nodes.findings)
         is_judged = fleet.servers.active() & _has_evidence(findings)
         is_bad = is_judged & findings.above(self._gravity_critical)

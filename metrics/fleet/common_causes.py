@@ -20,7 +20,8 @@ from metrics.observation import Floats, NodeId
 
 CHANCE_MAX = 0.01  # of naming anything if the bad servers are unrelated
 # Five times that is accepted if three or more bad servers all have a value, and no healthy one: 3 of 9 in a zone.
-PERFECT_TIMES, PERFECT_MIN = 5.0, 3
+PERFECT_TIMES = 5.0
+PERFECT_MIN = 3
 SERVERS_MIN = 2
 TIMES_MIN = 4.0  # servers with the value are bad this many times as often as the others, or it explains too little
 _ROUNDING = 1.0 + 1e-9

@@ -24,7 +24,8 @@ def failing_nodes(fleet: Fleet, share_min: float = FAILED_SHARE_MAX) -> Mapping[
         valid = valid_counts(counts)
         if not has_any(valid.bad > share_min * valid.total):
             continue
-        (latest_bad, latest), (bad, total) = served(fleet, counts, 0), served(fleet, counts)
+        latest_bad, latest = served(fleet, counts, 0)
+        bad, total = served(fleet, counts)
         is_enough = latest * share_min >= fleet.counts.bad_min
         bad = np.where(is_enough, latest_bad, bad)
         total = np.where(is_enough, latest, total)

@@ -43,7 +43,8 @@ def compare_gauge(gauge: GaugeValues, group: Indices, eligible: Bools, busy: Boo
     if (lasting_excess := gauge.lasting) is not None:
         is_lasting = (lasting_excess.excess > 0.0) & (excess <= 1.0)
         excess[is_lasting] = lasting_excess.excess[is_lasting]
-        own_values[is_lasting], medians[is_lasting] = lasting_excess.own[is_lasting], lasting_excess.peers[is_lasting]
+        own_values[is_lasting] = lasting_excess.own[is_lasting]
+        medians[is_lasting] = lasting_excess.peers[is_lasting]
 
     def basis(node: int) -> Basis:
         measurement = Measured(float(own_values[node]))

@@ -36,7 +36,8 @@ class Histograms(NamedTuple):
         high = np.maximum.accumulate(np.where(np.isnan(upto), 0.0, bounds), axis=1)
         low, below = np.zeros((2, *upto.shape))
         upto = np.maximum.accumulate(np.fmax(upto, 0.0), axis=1)  # Prometheus extrapolates each bucket separately
-        low[:, 1:], below[:, 1:] = high[:, :-1], upto[:, :-1]
+        low[:, 1:] = high[:, :-1]
+        below[:, 1:] = upto[:, :-1]
         return cls(low, np.where(high < np.inf, high, OPEN_END * low), upto - below)
 
     def durations(self, took: Floats) -> Floats:

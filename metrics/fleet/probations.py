@@ -115,7 +115,8 @@ class Probations:
             if not probation.is_drained:
                 results[index] = probation.result._replace(was_down=probation.down_s is not None)
             if probation.failure is not None:
-                nodes, has_failed[index] = _with_failure(nodes, index, probation.failure), True
+                nodes = _with_failure(nodes, index, probation.failure)
+                has_failed[index] = True
         trusted = findings.trusted | (has_failed & is_new)
         proven = findings.proven | has_failed
         return replace(findings, nodes=nodes, trusted=trusted, proven=proven, probations=results)

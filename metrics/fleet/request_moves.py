@@ -95,7 +95,8 @@ class RequestMoves:
                 for candidate in candidates
             ]
             target = int(candidates[likeness.index(max(likeness))])
-            usual[source], usual[target] = rates[source], rates[target]
+            usual[source] = rates[source]
+            usual[target] = rates[target]
             yield Move(names[source], names[target], window_s)
 
 

@@ -231,7 +231,8 @@ def _shares_above(recent: list[Floats], overall: list[Floats], limit: Limit, is_
 
     `recent` has the bad and all requests in the middle window, and `overall` has them in the longest one.
     """
-    (bad, total), (all_bad, all_total) = recent, overall
+    bad, total = recent
+    all_bad, all_total = overall
     excess = _excess(all_bad, all_total, limit.healthy)
     is_above_now = bad > limit.healthy * total
     is_above = (excess > CONFIDENCE_DEVIATIONS) & is_above_now

@@ -194,13 +194,15 @@ class BudgetState:
 
     def removal(self, policy: IsolationPolicy, cluster: int, *, count: int) -> Removal:
         """The figures after so many further nodes of a cluster are drained."""
-        (total, out), (size, cluster_out) = self.count(), self.count(cluster)
+        total, out = self.count()
+        size, cluster_out = self.count(cluster)
         return Removal(policy, size, cluster_out + count, total, out + count, self.assessed, self.tokens)
 
     def exchanged(self, *, returning: Sequence[int] = (), leaving: Sequence[int] = ()) -> BudgetState:
         """The same figures after some nodes have returned, and others were isolated."""
         out = self.out.copy()
-        out[list(returning)], out[list(leaving)] = False, True
+        out[list(returning)] = False
+        out[list(leaving)] = True
         return replace(self, out=out, assessed=self.assessed + len(returning))
 
     def add_isolated(self, node: int, *, is_reduced: bool = False) -> None:

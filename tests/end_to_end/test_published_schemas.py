@@ -32,7 +32,7 @@ def test_the_report_and_the_proposals_fit_after_a_drain_and_a_lower_weight(tmp_p
         config = tmp_path / "iace.toml"
         actuator = f'kind = "haproxy"\nsockets = ["{haproxy.socket}"]\nbackend = "shop"\n'
         config.write_text(f'[plant]\nkind = "fleet"\n[fleet.actuator]\n{actuator}', encoding="utf-8")
-        iace = iace_govern(config, LIMIT_S, {"isolation.checks_capacity": "false"}, ready="/livez")
+        iace = iace_govern(config, LIMIT_S, {}, ready="/livez")
         stack.callback(iace.stop)
         iace.start(LIMIT_S)
         end_time = time.monotonic() + LIMIT_S

@@ -24,7 +24,9 @@ LATEST_S = 10.0  # seconds with answers behind the latest response time of a ser
 RESOLUTION_MS = 5.0  # counters have whole milliseconds, and a difference of a few of them may be rounding
 NOISE_DEVIATIONS = 1.5  # by which the mean of a second may be above the usual one, and a multiple of the rounding error
 WORTH_MAX = 12.0  # of a mean, in answers: one long request may rule it, however many it has
-STEADY_S, QUICK_SECOND_S = 20.0, 10.0  # slow seconds that no single client causes; further ones for each quick second
+# Slow seconds that no single client causes; further ones for each quick second.
+STEADY_S = 20.0
+QUICK_SECOND_S = 10.0
 
 
 def alike_up_to_ms(usual_ms: PerNode, times: PerNode = SLOWER_TIMES, tolerated_ms: PerNode = 0.0) -> Floats:

@@ -70,7 +70,8 @@ class CounterJudge:
         # Retries hide whether a request has failed or was refused. A server that restarts gives no answers.
         answers = (good + answered_errors > 0.0) & (counts[Count.NOT_CONNECTED] == 0.0)
         sums = np.zeros((ROWS, len(good)))
-        sums[Symptom.ERRORS], sums[Symptom.REFUSED] = answered_errors + failed * answers, failed * ~answers
+        sums[Symptom.ERRORS] = answered_errors + failed * answers
+        sums[Symptom.REFUSED] = failed * ~answers
         sums[Symptom.REDIRECTS] = np.minimum(counts[Count.REDIRECTED], good)
         sums[Symptom.REJECTED] = np.minimum(counts[Count.REJECTED], good)
         sums[Symptom.GIVEN_UP] = (waiting.given_up + waiting.became_overdue) * ~waiting.is_silent
@@ -81,7 +82,9 @@ class CounterJudge:
         sums[Sum.REQUESTS] = good + answered_errors + failed + np.maximum(sums[Symptom.GIVEN_UP], waiting.became_late)
 
         # In doubt, unusual answers took no time at a peer, and as long as the others at the server that is judged.
-        (worth, level, as_peer, counts_twice), usual, evidence = timing.means, timing.usual, sums.copy()
+        worth, level, as_peer, counts_twice = timing.means
+        usual = timing.usual
+        evidence = sums.copy()
         sums[Sum.TIMED] = worth * as_peer * usual
         sums[Sum.LOG_DURATION] = sums[Sum.TIMED] * (level - np.log(usual))
         has_peers = sum_of_others(np.where(usual > USUAL_ANSWERS_SHARE_MIN, serves, 0.0), self.group) > 0.0

@@ -15,7 +15,9 @@ from metrics.small_arrays import clipped
 
 PATIENCE_TIMES = 5.0  # the usual duration of a service, for which clients wait in any case
 LATE_MIN_S = 0.1  # an earlier request is open at a reading by chance
-RISE_S, FALL_S = 5.0, 120.0  # time constants with which a backlog follows the durations
+# Time constants with which a backlog follows the durations.
+RISE_S = 5.0
+FALL_S = 120.0
 STALL_MIN = 2.0  # late requests, with more of which a silent server stalls
 IDLE_TIMES = 3.0  # the open requests that the durations of the answers explain, from which the others are no queue
 ANSWERED_SHARE_MIN = 0.7  # of its new requests, or a server's backlog is one that it cannot work off

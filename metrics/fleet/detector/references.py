@@ -16,10 +16,13 @@ from metrics.fleet.statistics import TINY
 from metrics.observation import Bools, Floats, Indices
 from metrics.small_arrays import clipped, has_any
 
-PAST_S, PAST_REQUESTS = 600.0, 100.0  # the past of a server has at least this time, and so many requests
+# The past of a server has at least this time, and so many requests.
+PAST_S = 600.0
+PAST_REQUESTS = 100.0
 PRESENT_REQUESTS = 32.0  # of a route: enough for a mean, and few enough to follow a change of all servers
 # A route on which a server has had so many requests only counts in full if its peers have had this part of them.
-OWN_ROUTE_REQUESTS, PEERS_PART = 3.0, 0.1
+OWN_ROUTE_REQUESTS = 3.0
+PEERS_PART = 0.1
 DURATION_OFFSET_SHARE = (
     0.05  # of the service's typical duration, which is added to all so that trivial routes do not count
 )
@@ -27,7 +30,9 @@ LAG_MAX = np.log(25.0)  # one timeout must not outweigh many ordinary answers
 WEIGHT_MIN = 1e-4  # of requests, below which a memory has faded
 _LOG_SLACK = np.log(DURATION_OFFSET_SHARE)
 _BITS = 21  # of a key, for each of the group, the route and the server
-_PRESENT, _PAST = 0, 1  # the first axis of the memories
+# The first axis of the memories.
+_PRESENT = 0
+_PAST = 1
 _DURATIONS = slice(Sum.TIMED, None)
 
 

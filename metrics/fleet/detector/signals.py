@@ -12,7 +12,11 @@ from metrics.fleet.statistics import best_quarter
 from metrics.kpi import ERROR_RATIO
 from metrics.observation import Floats, Indices, RequestCounts
 
-ERRORS, UNANSWERED, SLOW, REJECTED = "errors", "unanswered", "slow", "rejected"  # names of signals
+# Names of signals.
+ERRORS = "errors"
+UNANSWERED = "unanswered"
+SLOW = "slow"
+REJECTED = "rejected"
 SLOW_REQUESTS = "slow requests"  # the name of the signal of a log, which counts each of them
 AT_BALANCER = " at the balancer"  # added to the name of a signal of counters, if the metrics have one of that name
 ERRORS_WORSE_BY = 0.02  # of a server's requests may fail or stay unanswered, beyond the share of its peers

@@ -25,7 +25,9 @@ IMPROVING_LAG_SHARE = (
     0.8  # a server is getting quicker if at most this part of its extra time remains in the later period
 )
 WARM_LAG_SHARE = 0.5  # it has warmed up if at most this part remains
-YOUNGER_UPTIME_SHARE, LATER_S = 0.75, 60.0  # a server is younger with less than this part of an uptime, or so much less
+# A server is younger with less than this part of an uptime, or so much less.
+YOUNGER_UPTIME_SHARE = 0.75
+LATER_S = 60.0
 AGE_STEP_S = 30.0  # lags are kept by age in these steps, and the present lag fades with this time
 JITTER_S = 2.0  # by which a reported uptime may vary without a start
 

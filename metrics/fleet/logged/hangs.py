@@ -35,7 +35,9 @@ LAG_S = 2.0  # by which the lines of a stream may be older than the latest ones
 # Evidence that the peers have not got its requests. Beside many peers that hardly shows. So half of what a hang is
 # expected to give is enough.
 NOT_MOVED_NATS = 3.5
-RETURN_S, RETURN_REQUESTS = 5.0, 12.0  # without an answer after its return, in which it should have got so many
+# Without an answer after its return, in which it should have got so many.
+RETURN_S = 5.0
+RETURN_REQUESTS = 12.0
 WAITING_S = 10.0  # for which the clients of a server that hangs are taken to wait
 
 
@@ -76,7 +78,9 @@ class Hangs(PerServerArrays):
         share = servers.weight * servers.serving * np.where(servers.partly, -PROBATION_SHARE, 1.0)
         is_changed = share != self._share
         self._share = share
-        self._changed_s[is_changed], self._tries[is_changed], self._expected[is_changed] = at_s, 0.0, 0.0
+        self._changed_s[is_changed] = at_s
+        self._tries[is_changed] = 0.0
+        self._expected[is_changed] = 0.0
         tries = counts[Tally.TRIES]
         weight = np.abs(share)
         self._tries += tries
@@ -112,7 +116,8 @@ class Hangs(PerServerArrays):
             goes_on = streams_s.get(int(self._stream[server]), -math.inf) >= fault.until_s - LAG_S
             is_expected = self._tries[server] >= KNOWN_REQUESTS and servers.gets_turns[server]
             if goes_on and is_expected and (rate := _lost_rate(fault, servers, recent)):
-                self.faults[server], self._rate[server] = fault, rate
+                self.faults[server] = fault
+                self._rate[server] = rate
             else:
                 self.unexplained.append(fault)
         has_returned = (self._rate > 0.0) & (self._expected >= RETURN_REQUESTS) & (at_s - self._changed_s >= RETURN_S)
@@ -125,7 +130,8 @@ class Hangs(PerServerArrays):
         for server, fault in self.faults.items():
             passed_s = at_s - (fault.until_s if fault.bad else fault.since_s)
             expected = self._rate_now(server, servers) * passed_s
-            missing[server], bad = max(0.0, expected - tries[server]), fault.bad + math.ceil(expected)
+            missing[server] = max(0.0, expected - tries[server])
+            bad = fault.bad + math.ceil(expected)
             self.faults[server] = replace(fault, until_s=at_s, requests=bad, bad=bad, share=1.0, peers_share=0.0)
         return missing
 

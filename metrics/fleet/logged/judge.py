@@ -335,5 +335,6 @@ def _with_older_requests(counts: RequestCounts, servers: Bools) -> RequestCounts
     total = counts.of.copy()
     for window in reversed(range(len(total) - 1)):
         is_empty = servers & ~(total[window] > 0.0)
-        bad[window, is_empty], total[window, is_empty] = bad[window + 1, is_empty], total[window + 1, is_empty]
+        bad[window, is_empty] = bad[window + 1, is_empty]
+        total[window, is_empty] = total[window + 1, is_empty]
     return changed(counts, bad=bad, of=total)

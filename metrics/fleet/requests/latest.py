@@ -19,7 +19,9 @@ KNOWN_REQUESTS = 32  # of a server, which show how often it gets one
 CLIENTS_MIN = 3  # a fault must hit so many clients
 OCCUPYING_TIMES = 1.5  # the mean duration, from which a client's requests may be what the others wait for
 OVERDUE_TIMES = 4.0  # its longest pause and its longest request, after which the answer of a server is overdue
-ROUTE_BAD_SHARE, ROUTE_SHARE_MAX = 0.8, 0.6  # a route is named if it has most bad requests, but not most of all
+# A route is named if it has most bad requests, but not most of all.
+ROUTE_BAD_SHARE = 0.8
+ROUTE_SHARE_MAX = 0.6
 
 
 class LatestRequests(PerServerArrays):

@@ -25,7 +25,8 @@ REFUSED_MS = 1000.0  # a try that fails sooner without an answer found no proces
 BAD_GATEWAY = 502  # some logs have that in its place
 WAITED_SHARE_MIN = 0.5  # part of a silence for which the next request must have waited, or the server just got none
 # Requests still show a fault if their share of bad ones exceeds this multiple of the peers', plus that.
-SHOWING_TIMES, SHOWING_MORE = 1.4, 0.025
+SHOWING_TIMES = 1.4
+SHOWING_MORE = 0.025
 
 _PAIRS_PER_REQUEST_MAX = 16  # up to which a table of all possible pairs is quicker than sorting
 _GOOD = -1

@@ -244,7 +244,8 @@ class Examination:
         warm_ups.add(0.0, timed, lag / (timed + TINY), past_lag / (timed + TINY))
 
     def _judge_routes(self, sums: Floats, weights: Floats) -> None:
-        (source_row, symptom), route_sums = _ON_A_ROUTE[self.kind], np.zeros_like(sums[:ROWS])
+        source_row, symptom = _ON_A_ROUTE[self.kind]
+        route_sums = np.zeros_like(sums[:ROWS])
         route_sums[[Sum.REQUESTS, symptom]] = sums[[Sum.REQUESTS, source_row]]
         pairs = np.arange(len(weights))
         no_routes = np.full(len(weights), NO_ROUTE)

@@ -19,7 +19,9 @@ def surplus(bad: Floats, total: Floats, group: Indices, worse_by: PerNode, windo
 
     The counts and the result are float64[T, N], for T windows of this length; NaN counts as 0.
     """
-    total, peers = np.fmax(total, 0.0), (group + (group.max(initial=0) + 1) * np.arange(len(total))[:, None]).ravel()
+    total = np.fmax(total, 0.0)
+    groups = group.max(initial=0) + 1
+    peers = (group + groups * np.arange(len(total))[:, None]).ravel()  # each window has groups of its own
     bad = np.minimum(np.fmax(bad, 0.0), total)
     peers_bad, peers_total = (sum_of_others(counts.ravel(), peers).reshape(counts.shape) for counts in (bad, total))
     share = np.minimum(peers_bad / np.maximum(peers_total, 1.0), 1.0)

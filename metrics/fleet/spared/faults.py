@@ -18,7 +18,8 @@ UNSEEN_PART = 0.5  # of the time without requests, for which a fault is taken to
 VERDICT_S = 30.0  # within which an isolation that does not help is found out
 CHECK_MAX_S = 15.0  # for which a health check that hangs may show no result
 # A server's earlier requests have at most this weight beside its latest ones. A rare fault needs more of them.
-EARLIER_REQUESTS_MAX, EARLIER_BAD_MAX = 50.0, 30.0
+EARLIER_REQUESTS_MAX = 50.0
+EARLIER_BAD_MAX = 30.0
 SLOW_SCALE = 3.0  # a mean of twice the peers' response time then means 28 % slow requests, and five times 74 %
 TIMED_REQUESTS_MAX = 15.0  # behind its mean response time, so that one long request does not set it
 TIMED_FOR_S = 60.0  # after which these have faded, since a fault may grow during a drain

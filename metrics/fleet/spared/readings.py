@@ -13,7 +13,8 @@ from metrics.observation import Bools, Counts, Floats, Indices, RequestCounts, S
 
 # Even while no server is idle, a server waits for its turn: a quick one for this part of a peer's response time, and a
 # slow one for this part of the time between two requests to a server.
-QUICK_WAIT, SLOW_WAIT = 0.3, 0.75
+QUICK_WAIT = 0.3
+SLOW_WAIT = 0.75
 
 
 class Rates(NamedTuple):

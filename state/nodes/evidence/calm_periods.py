@@ -17,7 +17,9 @@ from metrics.observation import Bools, Floats, NodeId
 from state.nodes.evidence.queueing import are_more
 from state.nodes.isolation import TICKS_MIN
 
-CALM_S, CALM_DURATIONS = 15.0, 100.0  # for which a calm period must last, in seconds and in response times
+# For which a calm period must last, in seconds and in response times.
+CALM_S = 15.0
+CALM_DURATIONS = 100.0
 
 
 class CalmPeriods:
@@ -35,7 +37,8 @@ class CalmPeriods:
     def rearrange(self, before: tuple[NodeId, ...], nodes: tuple[NodeId, ...]) -> None:
         """Follow nodes that came, went or changed positions."""
         positions = previous_positions(before, nodes)
-        self.ticks, self.work = rearranged(self.ticks, positions), rearranged(self.work, positions)
+        self.ticks = rearranged(self.ticks, positions)
+        self.work = rearranged(self.work, positions)
 
     def add(self, work: Floats, is_better: Bools, is_serving: Bools, group_of: NDArray[np.int32]) -> None:
         """Take in the work of a tick; only the nodes that are serving count."""

@@ -66,7 +66,8 @@ class Confirmation:
             counts = np.where(suspect, self._counts, counts)
             blind = np.where(suspect, self._blind, blind)
             self._bad_now &= ~suspect
-        self._counts[:], self._blind = counts, blind
+        self._counts[:] = counts
+        self._blind = blind
         if proven is not None and np.count_nonzero(proven):
             self.bad[proven & self._bad_now & (self.bad > 0) & (self.bad < PROVEN_TICKS)] = PROVEN_TICKS
 

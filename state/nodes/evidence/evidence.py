@@ -42,7 +42,9 @@ class ServingChanges:
         """Compare the nodes that serve at plant time `now_s` with those at the last call."""
         if now_s < self._now[0]:  # the plant's time was reset
             self._changed = {name: min(change, (now_s, view.received_s)) for name, change in self._changed.items()}
-        self._now, previous, self._view = (now_s, view.received_s), self._view, view
+        self._now = (now_s, view.received_s)
+        previous = self._view
+        self._view = view
         if previous is not None:
             leaving = view.servers.disposable - view.servers.deleted  # they may serve until they are replaced
             moved = view.servers.in_maintenance - previous.servers.in_maintenance

@@ -18,7 +18,9 @@ HISTORY_MIN = 8  # ticks from which the sensitivity is estimated
 SIMILAR_LOAD = 0.93  # share of the present rate that the history must have on average
 BURST_BY_CHANCE = 1.5  # the mean size of bursts that is estimated at most for independent requests
 NORMAL_RANGE = 2.563  # standard deviations between the 10 % and the 90 % quantile of a normal distribution
-MORE_TIMES, MORE_DEVIATIONS = 1.05, 2.0  # a rise in requests counts from this factor, plus so many standard deviations
+# A rise in requests counts from this factor, plus so many standard deviations.
+MORE_TIMES = 1.05
+MORE_DEVIATIONS = 2.0
 NO_QUEUE_MAX = 0.25  # the sensitivity of servers that show no queue
 
 

@@ -56,7 +56,9 @@ OUTLASTED_S = 2.0 * BUSY_PERIOD_MAX_S  # a proof that reaches so far back needs 
 LONG_REQUEST = 100.0  # response times that one request in millions takes, if their logarithm varies by 1
 CATCHING_UP_S = 2.0 * PATIENCE_S  # for the longest request, and the backlog behind it
 BACKLOG_TIMES = 10.0  # a wait of so many times the peers' is no queue by chance, if it also exceeds `CATCHING_UP_S`
-BACKLOG_MIN, BACKLOG_TICKS = 4.0, 5  # open requests that a node has worked off in so many ticks, if it is catching up
+# Open requests that a node has worked off in so many ticks, if it is catching up.
+BACKLOG_MIN = 4.0
+BACKLOG_TICKS = 5
 USELESS_ERRORS = 0.5  # share of errors from which a node does almost no useful work
 ERROR_SHARE_DEVIATIONS = 1.5  # standard deviations by which a share of errors may be too high
 HANGING_SHARE_MIN = 0.9  # share of requests without an answer

@@ -2,13 +2,18 @@
 
 import os
 import time
+from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 
 from controller.cli import main
 from controller.config.changes import changed, fixed
 from controller.config.loader import load
+from controller.config.pace import paced
 from controller.config.policies import governor_settings, healing_policy
+from controller.loop.daemon import scheduled_jobs
+from controller.loop.phases.session import warm_up
 from controller.runtime.data_dir import JOURNAL, new_run, run_numbers, settle_run
 from state.nodes.repair_policy.policy import ProbePolicy
 
@@ -91,3 +96,51 @@ def test_a_reload_adds_and_removes_a_parameter_of_an_adapter(table, needs_restar
     for paths in (changed(fewer, more), changed(more, fewer)):
         assert paths
         assert list(filter(fixed, paths)) == needs_restart
+
+
+def test_phase_one_waits_no_longer_than_its_warm_up():
+    """A plant that recovers gets all of that time."""
+    session = SimpleNamespace(config=load(None, {"schedule": {"warmup_ticks": 7}}, {}), recovering=True)
+    tick = Mock()
+    tick.assessment.kpis = {}
+    tick.assessment.unpublished = ()
+    waiting = warm_up(session, [tick], [])
+    next(waiting)
+    for _ in range(5):
+        waiting.send(tick)
+    with pytest.raises(StopIteration):
+        waiting.send(tick)
+
+
+def test_housekeeping_runs_at_its_interval():
+    """It is a job of its own."""
+    options = SimpleNamespace(config=load(None, {"schedule": {"housekeeping_s": 7}}, {}))
+    assert {job.name: job.interval_s for job in scheduled_jobs(Mock(), options, Mock())}["housekeeping"] == 7
+
+
+@pytest.mark.parametrize(("schedule", "settle_max"), [({}, 12), ({"settle_max": 40}, 40)])
+def test_a_scraped_program_settles_for_as_long_as_it_takes_to_respond(schedule, settle_max):
+    """Defaults in ticks shrink with scrapes every 15 s, and a value that is set stays."""
+
+    def with_response(responds_in_s):
+        settings = {
+            "plant": {"kind": "http", "url": "http://127.0.0.1:9"},
+            "kpi": {"wait_ms": {"side": "at_most", "healthy": 5}},
+            "parameters": {"pool": {"min": 2, "max": 80, "responds_in_s": responds_in_s}},
+            "schedule": schedule,
+        }
+        return paced(load(None, settings, {}), 15.0, {})
+
+    slow = with_response(300)
+    assert slow.healing.settle_ticks - with_response(0).healing.settle_ticks == 20
+    assert slow.schedule.settle_max == settle_max
+
+
+def test_a_hint_for_a_recording_that_makes_no_sense_names_its_setting(tmp_path, monkeypatch, capsys):
+    """The values are those of `--as`."""
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "past.csv").write_text("time,server,errors\n0,web1,0\n", encoding="utf-8")
+    plant = '[plant]\nkind = "replay"\nrecording = "past.csv"\nrecording_as = ["colour=red"]\n'
+    (tmp_path / "iace.toml").write_text(plant, encoding="utf-8")
+    assert main(["run"]) == 78
+    assert "plant.recording_as" in capsys.readouterr().err

@@ -685,3 +685,11 @@ def test_the_report_keeps_a_server_that_has_left(governing, monkeypatch, mode):
     assert [incident["node"] for incident in after["incidents"]] == ["pod-3"]
     assert [isolation["node"] for isolation in after["isolated"]] == (["pod-3"] if mode == "act" else [])
     assert fleet.daemon.service_report("api", 3600.0)["incidents"] == []
+
+
+def test_only_so_many_services_have_series_of_their_own(governing):
+    """One with a problem comes first."""
+    fault = ServerFault(31, 5000, "errors", ["shop/web-1"], share=0.3)
+    settings = {"prometheus": {"service_series_max": 2}, "services": {"shop": {"mode": "observe"}}}
+    daemon = governing("api", "search", "shop", ticks=40, faults=[fault], settings=settings).daemon
+    assert [sample.service for sample in daemon.metrics().services] == ["shop", "api"]

@@ -105,6 +105,18 @@ def test_a_server_with_another_symptom_has_not_recovered():
     assert (stage.state.reduced(), return_reasons(stage)) == ({"web2"}, [])
 
 
+def test_by_default_one_server_does_not_get_the_requests_of_five():
+    """The same faults as below, with the rule for capacity: the slow server returns, and only the failing one is limited."""
+    stage = WeightedStage(5, healthy_s=LEARNED_S)
+    stage.suffer(20, web3=SLOW)
+    stage.servers.named["web1"].fails_check = stage.servers.named["web2"].fails_check = True
+    stage.suffer(20, web3=SLOW, web4=FAILING)
+    assert {"drained": stage.servers.drained(), "reduced": stage.state.reduced()} == {
+        "drained": set(),
+        "reduced": {"web4"},
+    }
+
+
 @pytest.mark.parametrize(("other", "reduced"), [(SLOW, {"web4"}), (FAILING, set())])
 def test_a_slow_peer_does_not_give_a_failing_server_its_weight_back(other, reduced):
     """Of five servers two are down, and an isolated one returns although it is still bad."""

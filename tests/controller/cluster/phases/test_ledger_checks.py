@@ -16,6 +16,7 @@ from controller.cluster.ledger.chain_audit import COLUMNS, ChainAudit, Claim
 from controller.cluster.phases.ledger_probes import PROBES, LedgerProbe
 from controller.cluster.plants.embedded import EmbeddedPlant
 from controller.config.ledger_settings import LedgerSettings
+from controller.config.loader import load
 from controller.runtime.clock import VirtualClock
 from controller.runtime.plant import CommitAnswer
 from metrics.errors import PlantUnavailableError
@@ -470,3 +471,11 @@ def test_a_repetition_may_be_marked_as_one(embedded):
 
     _, results = asked(Wrong(embedded, marked), serving=["node-0000"])
     assert results["replay"].status is CheckStatus.PASSED
+
+
+def test_the_amount_of_a_tick_is_a_setting():
+    """The reference ledger pays 1,000 tokens for each commit."""
+    audit = ChainAudit(rules=load(None, {"ledger": {"tick_amount": 999}}, {}).ledger)
+    for block in CHAIN:
+        audit.feed(block)
+    assert "a node paid other than 999 tokens a commit" in audit.findings[Claim.BURN][0]
