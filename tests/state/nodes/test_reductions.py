@@ -106,7 +106,7 @@ def test_a_server_with_another_symptom_has_not_recovered():
 
 
 def test_by_default_one_server_does_not_get_the_requests_of_five():
-    """The same faults as below, with the rule for capacity: the slow server returns, and only the failing one is limited."""
+    """The same faults as below. With the rule for capacity, the slow server serves again."""
     stage = WeightedStage(5, healthy_s=LEARNED_S)
     stage.suffer(20, web3=SLOW)
     stage.servers.named["web1"].fails_check = stage.servers.named["web2"].fails_check = True
