@@ -1,14 +1,20 @@
-"""Keeps the account of each service: every request that a source has seen, wherever it went.
+"""Counts the good, failed and slow requests of each service over sliding windows. The result is its *account*.
 
 Everything that says how a service is, or whether an action has helped, reads this account. It includes the requests at
 drained servers, at unknown addresses and at no server, so no action can improve it by moving requests out of sight.
 
-A balancer's counters or log show what users got, and count a retried request once. The account adds the failures that
-a balancer does not notice: requests at a server that hangs, wrong answers such as 404, and errors that only the servers
-report, as with gRPC. Without a balancer's counts it has only the servers' own reports, and says so.
+The method is bookkeeping with fixed thresholds, not a statistical test. A balancer's counters or log show what users
+got, and count a retried request once. The account adds the failures that a balancer does not notice: requests at a
+server that hangs, wrong answers such as 404, and errors that only the servers report, as with gRPC. Without a
+balancer's counts it has only the servers' own reports.
+
+A *blind spot* marks an account that may miss failures: it has only the servers' reports, a server reports almost
+nothing, reloads of the balancer have lost results, or answers are so late that users may have left unnoticed.
 
 Some things no source can know. A balancer may count a cache hit for no backend, and a log line may name no upstream.
 A histogram counts the requests of a hang at its end, so its share of slow ones can be too high just after that.
+
+Array shapes: W windows, N servers, S services.
 
 Source: docs/account.md.
 """
@@ -34,12 +40,12 @@ from metrics.small_arrays import clipped, has_all, has_any
 
 HANGING_SHARE = 0.5  # of a server's requests; if more are overdue, they count as failed before they time out
 LATE_SHARE_MAX = 0.02  # of a service's requests; if more are late, it is unknown how many users have left
-HIDDEN_SHARE_MAX = 0.25  # of the counted requests; a single reload hides fewer, and hardly changes a share
-SEEN_MIN = 0.25  # part of the reported errors that a balancer counts if it can see them, although the windows differ
+HIDDEN_SHARE_MAX = 0.25  # of the counted requests; if reloads hide more, the share of failures is unreliable
+SEEN_MIN = 0.25  # if the balancer counts less than this part of the errors that a server reports, it misses them
 SILENT_SHARE = 0.2  # of its peers' requests; a server that reports fewer may only answer its health checks
-BUSY_MIN = 20.0  # requests of a server in a window, so that a peer does not lack most of them by chance
-PATIENCE_S = 10.0  # after which a user is taken to have left
-TIMEOUT_S = 30.0  # after which the requests from before a drain are taken to have ended
+BUSY_MIN = 20.0  # mean requests per server in a window; with fewer, a server may look silent by chance
+PATIENCE_S = 10.0  # how long a user is assumed to wait for an answer
+TIMEOUT_S = 30.0  # how long a request is assumed to stay open at most
 CHECKS_SHARE = 0.1  # of a serving server's requests; fewer in the metrics of a drained one may be health checks
 
 
@@ -203,7 +209,7 @@ class Accounts:
 
     @cached_property
     def known(self) -> tuple[Floats, Floats]:
-        """float64[S] each: the bad and all requests behind each stated share; 0 where `Account.share` is unknown.
+        """float64[S] each: the bad and all requests of each service; 0 where `Account.share` is unknown.
 
         With a blind spot, the share is a lower bound. So it includes the requests whose results reloads have hidden.
         """
@@ -273,6 +279,7 @@ class Accounts:
 
     @cached_property
     def _servers(self) -> _ServerCounts:
+        """The counts of each server, merged over all signals of failures."""
         nothing = np.zeros((len(self.windows_s), len(self._topology.nodes)))
         bad = {counts: valid_counts(counts).bad for counts in self._signals}
         waiting = [counts for counts in self._signals if counts.is_waiting]
@@ -312,6 +319,7 @@ class Accounts:
 
     @cached_property
     def _services(self) -> _ServiceCounts:
+        """The totals of each service: the balancer's if there are any, else the sums over its servers."""
         servers = self._servers
         users = self._users
         if users is None:
@@ -345,12 +353,12 @@ class Accounts:
 
     @cached_property
     def _overdue(self) -> Floats:
-        """float64[W, N], the unanswered requests that it has not counted yet."""
+        """float64[W, N], the unanswered requests that the balancer has not counted as failed yet."""
         servers = self._servers
         return clipped(servers.errors + servers.unanswered - self._counted, 0.0, servers.unanswered)
 
     def _past(self, bad: Floats) -> Floats:
-        """float64[W, S], those of these failures, float64[W, N], that were sent to a server before it went out."""
+        """float64[W, S], the part of `bad`, float64[W, N], that was sent to servers before they left service."""
         if has_all(self._fleet.servers.serving):
             return np.zeros((len(bad), len(self._topology.services)))
         continued = np.maximum.accumulate(self._since_drain[1])
@@ -432,10 +440,10 @@ class Accounts:
 
     @cached_property
     def _least_share(self) -> Floats:
-        """float64[S], as `Account.least_share`.
+        """float64[S], a lower bound of the share of failures if reloads hide many requests; else NaN.
 
-        Reloads hide long requests above all, so quick errors are overrepresented. And a request that has ended unseen
-        looks like one that hangs, so only those count that the balancer has seen to end.
+        Reloads mostly hide long requests, so quick errors are overrepresented. A request that has ended unseen looks
+        like one that hangs, so only failures that the balancer has seen end are counted.
         """
         users = self._users
         if users is None or users.hidden is None:

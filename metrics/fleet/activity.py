@@ -11,6 +11,11 @@ Each signal is a share: a number of bad cases, divided by a total.
 
 A high share alone does not make a server bad. The detector must also prove that the difference is not chance.
 `counted/judge.py` passes each reading to the detector, and adds its verdicts to the signals.
+
+The method is sums over sliding windows. Open requests and queue waits follow from Little's law, and fixed thresholds
+decide which answers came too late for their clients. This file also computes the traffic of each server and the totals
+of each service. A *reading* is the change in the counters since the last poll. Array shapes: W windows, N servers,
+S services.
 """
 
 import math
@@ -74,10 +79,9 @@ WINDOWS_S = USUAL_WINDOWS_S
 SLOW_WORSE_BY = 0.25  # by how much a server's share of slow seconds must exceed its peers' share
 SLOW_BY_CHANCE = 0.1  # share of a healthy service's seconds that may be slow
 PATIENCE_MS = 10_000.0  # if the balancer cannot see clients leave, they are assumed to give up after this time
-# Some clients may have left if the mean duration exceeds both `DOUBT_MS` and `DOUBT_TIMES` the usual duration.
-DOUBT_MS = 1000.0 * ANSWER_S
-DOUBT_TIMES = 2.0
-# The last rows of `_slow`.
+DOUBT_MS = 1000.0 * ANSWER_S  # mean duration above which some clients may have left
+DOUBT_TIMES = 2.0  # multiple of the usual duration that the mean must exceed as well
+# Indices of the last rows of `ActivityEvidence._slow`, which explains them.
 _SLOW_BY_USUAL, _MEASURED_BY_USUAL, _DELAYED, _LONG_QUEUED, _TOO_LATE, _UNCERTAIN, _UNSEEN, _HIDDEN = range(-8, 0)
 
 
@@ -103,9 +107,13 @@ class ActivityEvidence:
         self._open_requests = OpenRequests()
         self._durations = Durations(took_error_ms)
         self._counts = RecentReadings(WINDOWS_S[-1] + ANSWER_S, divides=not judges)
-        # Its rows are the slow seconds and all seconds with answers, by the peers and by what is usual. Then come the
-        # delayed answers, the requests with a long wait in the balancer's queue, the answers that came too late,
-        # those that may have, and the requests whose results a reload has hidden: the known ones, and at most.
+        # The rows of `_slow`:
+        # - 0, 1: slow seconds and all seconds with answers, compared with the peers
+        # - _SLOW_BY_USUAL, _MEASURED_BY_USUAL: the same two, compared with the service's usual response time
+        # - _DELAYED: answers that were slow although the server's durations look usual
+        # - _LONG_QUEUED: requests with a long wait in the balancer's queue
+        # - _TOO_LATE, _UNCERTAIN: answers that probably, and possibly, came after their clients had left
+        # - _UNSEEN, _HIDDEN: requests whose results a reload has hidden; the known number, and an upper bound
         self._slow = RecentReadings(WINDOWS_S[-1], divides=not judges)
         self._service_of = np.zeros(0, np.intp)
         self._group_of = np.zeros(0, np.intp)
@@ -113,7 +121,7 @@ class ActivityEvidence:
         self._slow_by_usual = SlowSeconds(took_error_ms)
         # The usual duration of each server's service if that has a slowdown; else NaN.
         self._before_slowdown_ms = np.zeros(0)
-        self._before_acceptance_ms = np.zeros(0)  # the same if its slowness has lately been accepted
+        self._before_acceptance_ms = np.zeros(0)  # its former duration, if slowness was lately accepted as normal
         self._has_slowdown = False
         self._slowdown_at_s = np.zeros(0)  # when its service last had a slowdown; -inf if it never has
         self._long_queued = np.zeros(0)  # the requests in the balancer's queue that are known to have waited for long
@@ -207,7 +215,7 @@ class ActivityEvidence:
         )
 
     def slow_by_usual(self) -> RequestCounts | None:
-        """Return the seconds that are slow by what is usual, in the services with a slowdown; None without any."""
+        """Return the seconds that are slower than the baseline, in services with a slowdown; None without any."""
         if not self._has_slowdown:
             return None
         slow, measured = self._slow.totals(WINDOWS_S).take([_SLOW_BY_USUAL, _MEASURED_BY_USUAL], axis=1).swapaxes(0, 1)
@@ -407,7 +415,7 @@ class ActivityEvidence:
         return queue_waits(self._by_service(history, int(self._service_of.max()) + 1), ages_s, lengths_s, WINDOWS_S)
 
     def _untimed(self, waits: QueueWaits | None) -> Floats:
-        """Return float64[W, N], as `Traffic.untimed`."""
+        """Return float64[W, N], the requests of unknown duration; infinite where a mean would be misleading."""
         hidden = self._slow.totals(WINDOWS_S)[:, _UNSEEN]
         if waits is not None:
             answered = self._counts.totals(WINDOWS_S)[:, Count.ANSWERED]
@@ -437,7 +445,7 @@ class ActivityEvidence:
 
     @property
     def _doubt_ms(self) -> Floats:
-        """float64[N], the duration from which clients may have left. Accepting slowness makes none more patient."""
+        """float64[N], the duration from which clients may have left. An accepted slowdown does not raise it."""
         return np.fmax(DOUBT_MS, DOUBT_TIMES * np.fmin(self._calm_ms, self._before_acceptance_ms))
 
     def _late_answers(self, counts: Floats) -> Floats:
@@ -461,7 +469,7 @@ class ActivityEvidence:
         return np.asarray(activity.unseen + rate * activity.length_s)
 
     def _seconds_by_usual(self) -> Floats:
-        """Return float64[2, N], whether the latest reading was slow and measured by what is usual in a slowdown."""
+        """Return float64[2, N], the `SlowSeconds` result of the latest reading against the pre-slowdown baseline."""
         if not self._has_slowdown:
             return np.zeros((2, len(self.servers)))
         answered, took_ms = self._counts.latest.take([Count.ANSWERED, Count.TOOK_MS], axis=0)
@@ -603,7 +611,7 @@ class ActivityEvidence:
         return changed(_slow_signal(slow, measured), response_times=times)
 
     def _stated_ms(self, window_s: float) -> Floats:
-        """Return `_means_ms` for a text. A mean that the source's rounding would distort covers the longest window."""
+        """Return `_means_ms` for a message, over the longest window where rounding would distort this one."""
         means_ms = self._means_ms(window_s, self._took_error_ms)
         return np.where(np.isnan(means_ms), self._means_ms(WINDOWS_S[-1], self._took_error_ms), means_ms)
 

@@ -1,7 +1,11 @@
-"""Assesses a fleet at one tick: which servers are worse than their peers, and its KPIs against their limits.
+"""Assesses a fleet at one tick: which servers are worse than their peers, and which KPIs exceed their limits.
 
-A fleet has no phases and no ledger, so the measures of a QECS cluster do not apply. Its sources keep the history that
-an assessment needs, so the warm-up is only as long as the windows of the signals.
+This file only connects the steps. `peers.py` scores each server and `probations.py` judges those that return from a
+drain. Then the KPIs are computed, checked against their limits and passed to the anomaly detector.
+
+The sources keep the history that an assessment needs, so the warm-up is only as long as the windows of the signals.
+The names `gravity` and `wells` come from the QECS assessor, which has the same interface. Here they mean a server's
+score and the outliers.
 """
 
 import math
@@ -118,6 +122,6 @@ def _node_counts(fleet: Fleet, topology: Topology, is_judged: Bools, is_bad: Boo
 
 
 def _has_evidence(findings: PeerFindings) -> Bools:
-    """bool[N], nodes with evidence, new or not."""
+    """bool[N], the nodes that have a score from this tick's data or from a repeated scrape."""
     repeated = findings.counts.repeated
     return np.isfinite(findings.score) & (findings.trusted if repeated is None else findings.trusted | repeated)

@@ -1,10 +1,12 @@
-"""Finds what bad servers have in common, such as a zone, a host or a version, and names nothing that chance explains.
+"""Finds what bad servers have in common, such as a zone, a host or a version, unless chance explains it.
 
-Each value of each attribute is tested exactly, as by Fisher, but service by service: by chance, the bad servers of a
-service would be any of its servers. So an image is not blamed just because only one service has a problem.
+Each value of each attribute gets a one-sided Fisher's exact test, stratified by service (the exact form of the
+Cochran-Mantel-Haenszel test). The null hypothesis is that the bad servers of a service are a random sample of its
+servers. So an image is not blamed just because only one service has a problem.
 
-The result is corrected for all values of all attributes that were tried. Their chances of a result as extreme as the
-observed one are added up. This is Bonferroni's bound without the values that can never reach such a result.
+The p-value, here called `chance`, is adjusted for all values tried by the discrete Bonferroni method: each test adds
+its largest attainable p-value that does not exceed the observed one. Causes are then chosen greedily. The servers that
+the best attribute explains are removed, and the search repeats.
 """
 
 import math
@@ -18,13 +20,13 @@ import numpy as np
 
 from metrics.observation import Floats, NodeId
 
-CHANCE_MAX = 0.01  # of naming anything if the bad servers are unrelated
-# Five times that is accepted if three or more bad servers all have a value, and no healthy one: 3 of 9 in a zone.
-PERFECT_TIMES = 5.0
-PERFECT_MIN = 3
-SERVERS_MIN = 2
-TIMES_MIN = 4.0  # servers with the value are bad this many times as often as the others, or it explains too little
-_ROUNDING = 1.0 + 1e-9
+CHANCE_MAX = 0.01  # significance level: the probability of naming any cause if the bad servers are unrelated
+# A match is perfect if all bad servers have the value and no healthy one does, such as 3 of 9 in one zone.
+PERFECT_TIMES = 5.0  # factor on the significance level for a perfect match
+PERFECT_MIN = 3  # bad servers that a perfect match needs
+SERVERS_MIN = 2  # bad servers that must share a value
+TIMES_MIN = 4.0  # least relative risk: how many times as often servers with the value are bad as the others
+_ROUNDING = 1.0 + 1e-9  # tolerance when p-values are compared
 
 _Strata = tuple[tuple[int, int, int], ...]  # of each service: its servers, its bad ones, and those with the value
 
@@ -145,14 +147,14 @@ def _is_large(shared: int, strata: _Strata) -> bool:
 
 
 def _any_as_extreme(tried: Mapping[_Strata, int], chance: float) -> float:
-    """Upper bound of the probability that any of these tests has a result whose probability is `chance` at most."""
+    """The adjusted p-value: an upper bound of the probability that any test has a p-value of at most `chance`."""
     tails = ((_tail(strata), count) for strata, count in tried.items())
     return sum(count * float(tail[tail <= chance * _ROUNDING].max(initial=0.0)) for tail, count in tails)
 
 
 @lru_cache(maxsize=4096)
 def _tail(strata: _Strata) -> Floats:
-    """For each number, the probability that at least so many bad servers have the value by chance."""
+    """The p-value for each k: the probability that at least k bad servers have the value by chance."""
     distribution = reduce(np.convolve, (_hypergeometric(*stratum) for stratum in strata))
     return np.cumsum(distribution[::-1])[::-1]
 

@@ -21,7 +21,7 @@ class Basis(NamedTuple):
 
     @classmethod
     def of_counts(cls, test: Check, counts: ComparedCounts, node: int, unit: Counted, window_s: float) -> Basis:
-        """The basis of the node at this index, which has counts in that time as its peers do."""
+        """Build the basis of the node at this index. Both the node and its peers must have requests."""
         bad, total, peers_bad, peers_total = (float(values[node]) for values in counts)
         measurement = Measured(bad / total, bad, total)
         peers = Measured(peers_bad / peers_total, peers_bad, peers_total)
@@ -29,7 +29,7 @@ class Basis(NamedTuple):
 
 
 class SignalComparison(NamedTuple):
-    """Each node beside its peers; the arrays are float64[N], and NaN without evidence."""
+    """Each node compared with its peers; the arrays are float64[N], and NaN without evidence."""
 
     excess: Floats  # by how much the node is worse than its peers, 0 or more; 1 is critical
     own: Floats  # its share of bad requests in the window that this is from, or its gauge value

@@ -1,4 +1,8 @@
-"""Tells which servers have enough requests to be judged, and where a lack of them is to be expected."""
+"""Tells which servers have enough requests to be judged, and where a lack of them is to be expected.
+
+These are plain thresholds on request counts. A server cannot look bad with fewer than `bad_min` bad requests, so one
+with fewer requests than that cannot be judged. Array shapes: W windows, N servers, K signals.
+"""
 
 from functools import lru_cache
 from typing import NamedTuple
@@ -9,8 +13,8 @@ from metrics.fleet.statistics import has_requests
 from metrics.observation import Bools, Fleet, Floats, RequestCounts, Topology
 from metrics.small_arrays import has_any, nan_as_zero
 
-COMPARED_MIN = 3  # nodes with evidence, beside which others may be passed over; the smallest service with a drain
-RECENT_MIN = 3.0  # requests in the shortest window that a node gets on average, so that none of them is no chance
+COMPARED_MIN = 3  # servers of a service that must have evidence before its unused ones are ignored
+RECENT_MIN = 3.0  # mean requests per server in the shortest window; with fewer, a server may get none by chance
 
 
 class ValidCounts(NamedTuple):
@@ -90,9 +94,9 @@ def idle_by_chance(fleet: Fleet, topology: Topology) -> Bools:
 
 
 def passed_over(fleet: Fleet, topology: Topology, has_evidence: Bools) -> Bools:
-    """bool[N], nodes that are known to get no requests from a balancer that goes by response times.
+    """bool[N], nodes that get no requests because their balancer prefers faster servers.
 
-    It may use only a few of its servers for hours. These are then a smaller service, if they can be compared.
+    Such a balancer may use only a few servers for hours. If these are enough to compare, the others need no evidence.
     """
     counts = next((counts for counts in fleet.counts.requests if counts.counts_requests), None)
     if counts is None or not fleet.servers.chosen_by_times or fleet.counts.missing:
@@ -111,7 +115,7 @@ def quiet(fleet: Fleet) -> bool:
 
 
 def starved(fleet: Fleet) -> Bools:
-    """bool[N], nodes with a part of their requests only, and so few that they could not look bad if all were."""
+    """bool[N], nodes with a lowered weight and too few requests to look bad, even if all of them failed."""
     if fleet.servers.partly is None or not has_any(fleet.servers.partly) or not fleet.counts.requests:
         return np.zeros(len(fleet.servers.serving), np.bool_)
     most = np.zeros(len(fleet.servers.serving))

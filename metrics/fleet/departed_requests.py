@@ -3,6 +3,8 @@
 The counts of a server leave with it. Without this estimate, a rollout that removes good servers would raise the share
 of failures, and removing a bad server would hide its failures at once. A balancer's counters and its log have exact
 totals for each service, so only the servers' own metrics need it.
+
+The method is linear interpolation between a server's last window totals, at the part of each window before it left.
 """
 
 from typing import NamedTuple

@@ -1,4 +1,7 @@
-"""What every source reports about a server that is worse than its peers. `excused_signals.py` applies the excuses."""
+"""Defines the record in which every source reports a server that is worse than its peers.
+
+An *excuse* is a reason why that may be no fault, such as a cold cache. `excused_signals.py` applies the excuses.
+"""
 
 from typing import NamedTuple
 

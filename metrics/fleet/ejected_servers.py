@@ -3,6 +3,9 @@
 A balancer also ejects healthy servers: by Envoy's defaults, one failed request can suffice if the peers had none. So a
 server is a suspect only from its second ejection on, if its errors since shortly before the first are too many for
 chance. The balancer already keeps it out most of the time, so it is reported and not drained.
+
+The test is a likelihood-ratio test of two proportions (G-test), the server's errors against its peers', with a
+Bonferroni correction for the size of the group. `model.py` has the formulas.
 """
 
 import math
@@ -17,7 +20,7 @@ from metrics.fleet.model import limit_nats, nats_between
 from metrics.fleet.statistics import group_sizes, sum_of_others
 from metrics.observation import Activity, Count, Floats, NodeId, PerNode, RequestCounts
 
-MEMORY_S = 600.0  # without an ejection, after which the earlier ones are forgotten
+MEMORY_S = 600.0  # time without an ejection after which a server's earlier ones are forgotten
 
 
 @dataclass(slots=True)
@@ -25,8 +28,8 @@ class _Series:
     """The ejections of one server."""
 
     counts: Floats  # failed and all requests, its own and then its peers'
-    first_s: float  # the first reading at which it was out,
-    ejected_s: float  # and the latest one
+    first_s: float  # the first reading at which it was out
+    ejected_s: float  # the latest reading at which it was out
     has_returned: bool = False  # shown by new requests, since it may be out again by the next reading
 
 

@@ -1,13 +1,14 @@
 """Compares the share of bad requests of each node with that of its peers, by one signal at a time.
 
-The result is the excess of a node over its peers relative to the tolerated difference, limited by the evidence: 1 is
-critical. Of a node's n requests in a window b were bad, so its share is p = b/n; that of its peers is p₀:
+The method is a one-sided likelihood-ratio test of two proportions (G-test) in each sliding window, with a Bonferroni
+correction and a minimum effect size. The result is the node's *excess*, of which 1 is critical. If b of its n requests
+were bad, its share is p = b/n. The share of its peers is p₀, and `worse_by` is the tolerated difference:
 
     effect   = (p − p₀) / worse_by
     evidence = nats / (10 + ln N), the log-likelihood ratio of two shares against a common one; N nodes in the group
     excess   = min(effect, evidence, b / bad_min)
 
-The peers that count are the other nodes of the group whose share does not clearly exceed that of the best quarter by
+The peers that count are the other nodes of the group whose share does not clearly exceed the lower quartile by
 more than `worse_by`. So bad nodes do not affect the reference, even if they are the majority, because the bad direction
 is known. The likelihood ratio includes the uncertainty of p₀, which prevents false positives in groups of two and
 three.
@@ -15,8 +16,8 @@ three.
 A longer window counts only up to twice the effect that the next shorter one shows, so a fault that is over soon fades.
 A node without requests in the shortest window has no evidence.
 
-Windows know no routes and no past. So a source limits their excess by `RequestCounts.excess_max`, and adds the faults
-that the detector has proven. `bad` and `of` of a node must come from the same scrape.
+This test ignores routes and a server's history. So a source caps its result at `RequestCounts.excess_max`, and adds the
+faults that the detector's sequential tests have proven. `bad` and `of` of a node must come from the same scrape.
 """
 
 from collections.abc import Mapping
@@ -70,7 +71,7 @@ def compare_counts(
 def _by_sequential_tests(
     proven: ProvenFaults, routes: Mapping[int, str], evidence_s: Floats, bad_min: PerNode
 ) -> SignalComparison:
-    """The result of the sequential tests, in the form of the others."""
+    """Convert the faults that the detector has proven to a `SignalComparison`."""
 
     def basis(node: int) -> Basis:
         age_s = float(proven.age_s[node])

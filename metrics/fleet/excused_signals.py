@@ -1,7 +1,8 @@
 """Applies the detector's excuses to the signals of a fleet, for every source and every combination of sources.
 
-An excuse covers one signal. A server is only watched if each signal by which it is bad has an excuse. Otherwise it is
-judged by its other signals alone, so that no drain is explained or verified by a difference that is no fault.
+An *excuse* is a reason why a proven difference may be no fault, such as a cold cache. It covers one signal. If every
+bad signal of a server has an excuse, the server is *watched*: it is reported, but not drained automatically. Otherwise
+the excused proofs are removed and its other signals decide, so that no drain rests on a harmless difference.
 """
 
 from collections.abc import Iterable, Iterator, Mapping
@@ -27,7 +28,7 @@ def kind_of(counts: RequestCounts) -> str:
 
 
 def excused_signals(differences: Iterable[Difference]) -> dict[NodeId, dict[str, Excused]]:
-    """Return the signals of each server in which every difference has an excuse, each with the first one."""
+    """Map each server to the signals in which all of its differences are excused, and these to the first excuse."""
     differences = list(differences)
     faults = {(node, signal) for node, signal, excused in differences if excused is None}
     excuses: dict[NodeId, dict[str, Excused]] = {}

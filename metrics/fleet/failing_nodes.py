@@ -1,4 +1,7 @@
-"""Finds the nodes whose own requests fail, whatever their peers do."""
+"""Finds the nodes whose own requests fail, whatever their peers do.
+
+This is a fixed threshold on the share of failed requests, with at least `bad_min` failures.
+"""
 
 from collections.abc import Mapping
 from functools import lru_cache

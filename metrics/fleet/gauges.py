@@ -1,6 +1,11 @@
 """Compares a gauge of each node, such as its requests in flight, with the median of its peers.
 
-Higher is worse. Most peers must be healthy, or the median is not.
+The method is a robust z-score, with the spread estimated by the median absolute deviation (MAD). A node's *excess* is
+its distance above the median divided by the tolerated distance, so 1 is critical. That distance is the largest of
+`worse_by`, the configured ratio to the median, and `GAUGE_DEVIATIONS` standard deviations (more in a large group).
+A smaller difference also counts if the source has proven that it lasts (`GaugeValues.lasting`).
+
+Higher is worse. The median is only a valid reference if most peers are healthy.
 """
 
 import numpy as np
@@ -57,7 +62,7 @@ def compare_gauge(gauge: GaugeValues, group: Indices, eligible: Bools, busy: Boo
 
 
 def _deviation(values: Floats, group: Indices) -> Floats:
-    """float64[N], the robust standard deviation of the known values in each one's group."""
+    """float64[N], the standard deviation in each node's group, estimated from the MAD and shrunk for few nodes."""
     distances = np.abs(values - group_median(values, group)[group])
     sizes = np.bincount(group, ~np.isnan(values))[group]
     return np.asarray(NORMAL_MAD * group_median(distances, group)[group] * np.sqrt(sizes / (sizes + PRIOR_PEERS)))

@@ -28,11 +28,10 @@ from metrics.small_arrays import clipped, has_any
 
 BASELINE_S = 3600.0  # the time constant of the baseline
 BASELINE_MIN_S = 600.0  # of data, before the baseline counts
-# Without a baseline, this share of bad requests is critical. For errors, a lower one is if another zone has far fewer.
-CRITICAL_SHARE_DEFAULT = 0.5
-ZONE_RATIO = 4.0  # times the share of the best zone
-ZONE_MARGIN = 0.1  # added to that
-EXCESS_MAX = 10.0
+CRITICAL_SHARE_DEFAULT = 0.5  # share of bad requests that is critical without a baseline
+ZONE_RATIO = 4.0  # without a baseline, errors are also critical from this multiple of the best zone's share
+ZONE_MARGIN = 0.1  # share that is added to that multiple
+EXCESS_MAX = 10.0  # cap of a group's excess
 
 
 class GroupFigures(NamedTuple):

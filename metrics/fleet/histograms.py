@@ -1,4 +1,8 @@
-"""Estimates durations from histograms, which only say how many requests took up to each bound, and their sum."""
+"""Estimates durations from histograms, which only say how many requests took up to each bound, and their sum.
+
+Quantiles use linear interpolation within a bucket, as Prometheus does. Counts above a threshold use log-log
+interpolation, which assumes a Pareto tail. Bucket means are a heuristic: a first guess, shifted to match the known sum.
+"""
 
 import math
 from typing import NamedTuple
@@ -9,7 +13,7 @@ from numpy.typing import NDArray
 from metrics.fleet.statistics import TINY, group_quantile
 from metrics.observation import Floats, Indices, PerNode
 
-SLOW_BOUND_TIMES = 2.0  # the median of a service, from which its windows count a request as slow by default
+SLOW_BOUND_TIMES = 2.0  # by default, a request is slow from this multiple of its service's median
 OPEN_END = 100.0  # the factor by which a duration may lie above the last finite bound, or below the first one
 
 
@@ -58,7 +62,7 @@ class Histograms(NamedTuple):
     def longer_than(self, duration: Floats) -> Floats:
         """float64[n], the requests that took longer than a duration; 0 if that is NaN, or above the finite bounds.
 
-        Within a bucket, requests are taken to thin out as fast as from its lower to its upper bound.
+        Within a bucket, the number of longer requests is interpolated on a log-log scale.
         """
         bucket = np.arange(len(duration)), np.count_nonzero(self.low < duration[:, None], axis=1) - 1
         above = (self.requests * (self.low >= duration[:, None])).sum(axis=1)
@@ -81,7 +85,7 @@ def slow_buckets(bounds_s: Floats, medians_s: PerNode, least_s: PerNode, slower_
 
 
 def duration_at(share: float, upto: Floats, bounds: Floats) -> float:
-    """A quantile as `histogram_quantile` has it, from the requests up to each bound, ascending.
+    """Compute a quantile like Prometheus' `histogram_quantile`, from cumulative counts and ascending bounds.
 
     Requests are evenly spread within a bucket. It is infinite above the last finite bound, and without requests.
     """

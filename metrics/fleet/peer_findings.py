@@ -1,6 +1,10 @@
 """Holds the findings of a fleet at one tick: each server beside its peers, and what fails together.
 
 `PeerFindings` keeps the arrays and forms the finding of one server on demand, so thousands cost nothing until then.
+
+The comparison itself is in `peers.py`; this file looks up its results and formats them as text. A server's score is its
+*excess*: how much worse it is than its peers, scaled so that 1 is critical. Array shapes: N servers, K signals,
+M groups, S services.
 """
 
 import math
@@ -143,7 +147,7 @@ class PeerFindings(Findings):
         return self.probations.get(node)
 
     def judged_clusters(self) -> Bools:
-        """bool[M], groups in which some server is to take part; none if the tick is repeated."""
+        """bool[M], groups with at least one server that is not drained; none if the tick is repeated."""
         return self.groups_judged
 
     def reason(self, node: int) -> str:
@@ -170,7 +174,7 @@ class PeerFindings(Findings):
         return self._why_unknown(node)[0] if math.isnan(self.score[node]) else None
 
     def not_judged(self, node: int) -> BalancerNote | None:
-        """The faults of the node at this index that no signal shows, and which one would; None if there are none."""
+        """A note on the faults that no signal could show for this node, and the signal to add; None without any."""
         return self.counts.not_judged.get(self.topology.nodes[node])
 
     def incomparable(self) -> Bools:
@@ -194,7 +198,7 @@ class PeerFindings(Findings):
         return coverage.quiet(self.fleet)
 
     def missing_data(self) -> list[MissingData]:
-        """The data that is missing of all nodes, or of some that have no evidence or may be wrong without it."""
+        """The missing data that matters: it affects all nodes, nodes without evidence, or may falsify a result."""
         if not self.counts.missing_data:
             return []
         unseen = {self.topology.nodes[index] for index in np.flatnonzero(self.unseen()).tolist()}
@@ -348,6 +352,7 @@ class PeerFindings(Findings):
         return f"response time {own_ms:.0f} ms" if math.isnan(peers_ms) else response_times(own_ms, peers_ms)
 
     def _why_unknown(self, node: int) -> tuple[Unjudged, str]:
+        """Return the code and text of the first reason why the node at this index has no score."""
         name = self.topology.nodes[node]
         servers = self.fleet.servers
         counts = self.counts

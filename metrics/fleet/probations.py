@@ -1,10 +1,12 @@
-"""Judges a server that returns after a drain by the requests that it has had since, however long they take to come.
+"""Decides whether a server that returns from a drain passes or fails its *probation*, a trial at a low weight.
 
-It was proven bad before. So `bad_min` bad requests of the same kind fail its probation, if its peers had clearly fewer
-in the same time: that needs neither a full window nor a confirmation. Wald's sequential probability ratio test (SPRT)
-weighs its good requests against two faults. A few rule out that it fails often, and about ninety rule out a fault of
-one request in twenty. A server with little traffic needs fewer, but time alone proves nothing. While its balancer has
-it down, its probation waits.
+Passing uses Wald's sequential probability ratio test (SPRT, 1945) on the requests since the return, against two faults.
+A few good requests rule out a *frequent* fault (half of all requests), and about ninety rule out a *rare* one (one in
+twenty). A server with little traffic needs fewer, but time alone proves nothing. While its balancer has it down, its
+probation waits.
+
+Failing uses a likelihood-ratio test of two proportions (G-test) against the peers. The server was proven bad before,
+so `bad_min` bad requests of the same kind can be enough, without a full window or a confirmation.
 
 With counters or a log, a server also fails as soon as the detector suspects it of slowness again. Slow
 requests in a histogram must also show in the windows, since only these know routes and cold caches.
@@ -13,7 +15,7 @@ A restarted server may be slow while it warms up. Each slow reading then begins 
 weight until it is quick. After a repair, the end of its warm-up lets the probation fail. After any other start, only
 the detector can tell a cold cache from a fault.
 
-Probations are volatile. A restarted controller counts the requests of a server on probation anew. It does not know the
+Probations are not stored. After a restart, IACE counts the requests of a server on probation anew. It does not know the
 fault of a server that it has not seen fail, and tests for every kind.
 
 Source: docs/isolation.md.
@@ -35,14 +37,14 @@ from metrics.fleet.peer_findings import ComparedNodes, PeerFindings
 from metrics.kpi import ERROR_RATIO, SLOW_RATIO
 from metrics.observation import Counted, Floats, NodeId, RequestCounts, columns_of
 
-HEALTH_NATS = math.log(100.0)  # evidence that rules a fault out: one in a hundred gets past it
+HEALTH_NATS = math.log(100.0)  # SPRT threshold that rules a fault out; one faulty server in a hundred gets past it
 RARE_SHARE = 0.05  # of the requests: the smallest fault that a probation rules out
-PATIENCE_MIN_S = 15.0  # after which a server without bad requests gets more, if it has given `ANSWERS_MIN`
-ANSWERS_MIN = 3.0
-FULL_PATIENCE_FACTOR = 3.0  # times that time and these answers, after which it gets all of them
-REPAIRED_PATIENCE_S = 20.0  # the same for a repaired server, whose fault has probably ended
+PATIENCE_MIN_S = 15.0  # time after which a server with little traffic and no sign of a fault is `MOSTLY_GOOD`
+ANSWERS_MIN = 3.0  # good answers that it must have given by then
+FULL_PATIENCE_FACTOR = 3.0  # multiple of that time and of these answers after which it has passed
+REPAIRED_PATIENCE_S = 20.0  # time after which a repaired server passes if it is `MOSTLY_GOOD`
 SLOW_SECONDS_SHARE_MAX = 0.5  # share of its seconds with answers, above which a server is still slow
-DURATION_MAX_WINDOWS = 2.0  # after which a probation ends without a result
+DURATION_MAX_WINDOWS = 2.0  # multiple of the longest window after which a probation ends without a result
 _KINDS = (ERROR_RATIO, SLOW_RATIO)
 
 
@@ -88,7 +90,7 @@ class Probations:
         return findings
 
     def _forget_ended(self, findings: PeerFindings, at_s: float, longest_s: float) -> None:
-        """Drop the probations of servers that are gone or an operator's, and those that have lasted too long."""
+        """Drop the probations of servers that are gone or drained by an operator, and those that last too long."""
         servers = findings.fleet.servers
         for node, probation in list(self._probations.items()):
             index = findings.topology.index.get(node)
@@ -130,7 +132,7 @@ class _Failure(NamedTuple):
 
 
 def _with_failure(nodes: ComparedNodes, index: int, failure: _Failure) -> ComparedNodes:
-    """The comparison in which the server at this index looks bad by its probation, unless the windows say more."""
+    """Return the comparison with the server at this index marked as bad, unless its score is already as high."""
     column, basis = failure
     if nodes.by_signal[index, column] >= PROVEN_MIN:
         return nodes
@@ -275,7 +277,7 @@ class _Probation:
             self.result = self.result._replace(result=result)
 
     def _by_slow_seconds(self, tick: _Tick, counts: RequestCounts, index: int, began_s: float) -> _Verdict | None:
-        """The verdict of a signal that counts them. Quick seconds give none: other signals count their requests.
+        """Judge by a signal that counts slow seconds. Return None if the server is quick; other signals decide then.
 
         A second is slow by what is usual for the service. So only those beyond the peers' share count, and if most of
         theirs are slow too, the response times are compared.
@@ -319,7 +321,7 @@ class _Verdict(NamedTuple):
 def _progress(
     counts: RequestCounts, index: int, elapsed_s: float, good: float, nats: tuple[float, float]
 ) -> ProbationResult:
-    """How far a server has come, by its `good` answers and the result of `_fault_nats`."""
+    """The state of a probation, from its `good` answers and the two log-likelihood ratios of `_fault_nats`."""
     frequent, rare = nats
     patience = min(elapsed_s / max(PATIENCE_MIN_S, counts.windows_s[0]), round(good) / ANSWERS_MIN)
     is_quiet = rare <= 0.0 and math.isfinite(counts.of[0, index])  # nothing speaks against it, and no data is missing
@@ -347,7 +349,7 @@ class _RequestTest:
         self._has_failed = False
 
     def wait(self, tick: _Tick, counts: RequestCounts, index: int) -> None:
-        """Take in a tick of the drain."""
+        """Record the requests of one tick during the drain, so that `add` can subtract them."""
         self._idle, self._peers_before = tick.latest(counts, index)
 
     def forget_requests(self) -> None:
@@ -359,7 +361,7 @@ class _RequestTest:
         window_s = counts.windows_s[0]
         elapsed_s = tick.at_s - began_s
         node_counts, peers = tick.latest(counts, index)
-        if elapsed_s < window_s:  # it reaches back into the drain, which would dilute a new fault of all servers
+        if elapsed_s < window_s:  # the window overlaps the drain, which would dilute a new fault of all servers
             node_counts = np.maximum(node_counts - self._idle, 0.0)
             new_bad, new = np.maximum(peers - self._peers_before * (1.0 - elapsed_s / window_s), 0.0)
             peers[0] = max(peers[0], peers[1] * min(1.0, new_bad / max(new, 1.0)))

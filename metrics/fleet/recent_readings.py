@@ -1,4 +1,7 @@
-"""Keeps the latest readings of all servers, and adds them up over any window."""
+"""Keeps the latest readings of all servers, and adds them up over any window.
+
+A *reading* is the change in a balancer's counters between two polls. Window sums are cached until the next reading.
+"""
 
 import math
 from bisect import bisect_right
@@ -11,14 +14,14 @@ from metrics.fleet.positions import rearranged
 from metrics.observation import Floats, Indices
 from metrics.small_arrays import clipped
 
-LONG_S = 1.5  # a longer reading is not merely late
+LONG_S = 1.5  # a longer reading spans several seconds, and may be split between windows
 SPARE_READINGS = 8  # so that the readings need not be moved each time that one is added
 
 
 class RecentReadings:
     """The readings of the last `span_s` seconds; each is float32[rows, N], with a column for each server.
 
-    If it `divides` them, a long reading counts in a window only with the part of its time that lies in it.
+    With `divides`, a long reading counts in a window in proportion to the time that they overlap.
     The results of `latest` and `totals` are shared between callers, and read-only.
 
     Attributes:

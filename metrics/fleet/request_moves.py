@@ -1,7 +1,8 @@
 """Notices that the requests of a service move to another one, as in a blue/green switch.
 
-No balancer reports that. But one service loses nearly all of its requests, while another one gains about as many.
-The requests that wait count too, since a slow release may answer only a few of those that it gets.
+No balancer reports that, so this is a heuristic: one service loses nearly all of its usual requests, while another one
+gains about as many. The usual rate is an exponentially weighted mean. Of several candidates, the most similar name
+wins. The requests that wait count too, since a slow release may answer only a few of those that it gets.
 """
 
 import re
@@ -15,10 +16,10 @@ from metrics.observation import Counts, Floats, ServiceId, Topology, columns_of
 from metrics.small_arrays import has_any
 
 USUAL_S = 600.0  # time constant of a service's usual requests
-EXPECTED_MIN = 20.0  # requests that must be missing in a window
+EXPECTED_MIN = 20.0  # usual requests in a window that a service needs before their loss counts
 REMAINING_SHARE = 0.05  # of its usual requests, which a service may keep, such as those of monitors
-SIMILAR_TIMES = 2.0  # by which the gain of the other service may differ from the loss
-GAIN_SHARE_MIN = 0.4  # of its requests, so that chance at a busy service is no gain
+SIMILAR_TIMES = 2.0  # factor by which the other service's gain may differ from the loss
+GAIN_SHARE_MIN = 0.4  # least gain, as a share of the target's requests, so that noise at a busy service is none
 COLOURS = re.compile("blue|green", re.IGNORECASE)
 
 
@@ -101,7 +102,7 @@ class RequestMoves:
 
 
 def _name_likeness(first: ServiceId, second: ServiceId) -> float:
-    """Return how alike two names are, from 0 to 1. With their colours, api-blue would be most like app-blue."""
+    """Return how alike two names are, from 0 to 1. Colours are removed, or api-blue would best match app-blue."""
     return SequenceMatcher(a=COLOURS.sub("", first), b=COLOURS.sub("", second)).ratio()
 
 

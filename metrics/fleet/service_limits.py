@@ -1,4 +1,9 @@
-"""Finds the services in which more requests fail or are slow than the limits of their KPIs allow."""
+"""Finds the services in which more requests fail or are slow than the limits of their KPIs allow.
+
+A share is over its limit if the middle window exceeds it, and the longest window exceeds it significantly. That is a
+one-sided z-test with the Poisson variance (`_excess`), at `CONFIDENCE_DEVIATIONS` standard deviations. A service's
+*account* is the count of what its users got; see `account.py`.
+"""
 
 from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass, replace
@@ -177,6 +182,7 @@ def _of_servers(
 def _main_source(
     findings: Findings, topology: Topology, counts: RequestCounts, service: int, share_max: float
 ) -> NodeId | None:
+    """The server with most of the bad requests and over twice the others' share, if these are within the limit."""
     is_member = topology.service_of == service
     for node in np.flatnonzero(is_member).tolist():  # the failures of a drained server count while they continue
         is_member[node] = findings.unjudged(node) is not Unjudged.OUT or findings.remaining_requests(node) is not None
@@ -242,5 +248,5 @@ def _shares_above(recent: list[Floats], overall: list[Floats], limit: Limit, is_
 
 
 def _excess(bad: Floats, total: Floats, share: float) -> Floats:
-    """By how many standard deviations the bad requests exceed this share of all; 0 if there are hardly any."""
+    """The z-score of `bad` against this share of `total`, with Poisson variance; 0 for very few bad requests."""
     return np.where(bad > FAILURES_MIN, (bad - share * total) / np.sqrt(np.maximum(share * total, 1e-9)), 0.0)

@@ -14,7 +14,7 @@ from metrics.fleet.server_load import ROUNDINGS_MIN
 from metrics.fleet.windows import USUAL_WINDOWS_S
 from metrics.observation import Counts, Floats, Indices
 
-# Of the timed requests. A reload hides the long requests above all, so the mean of the others would be too low.
+# The most untimed requests per timed one. A reload mostly hides long requests, which would make the mean too low.
 UNTIMED_MAX = 0.05
 
 

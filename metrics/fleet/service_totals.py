@@ -12,8 +12,8 @@ from metrics.kpi import ERROR_RATIO, SLOW_RATIO
 from metrics.observation import Fleet, Floats, Topology
 from metrics.small_arrays import has_any, nan_as_zero
 
-CONFIDENCE_DEVIATIONS = 3.0  # by which a service is better than its share of bad requests, in doubt
-CERTAIN_BAD = (2.0 * CONFIDENCE_DEVIATIONS) ** 2  # bad requests, of which chance explains less than half
+CONFIDENCE_DEVIATIONS = 3.0  # standard deviations of a Poisson count that chance may explain
+CERTAIN_BAD = (2.0 * CONFIDENCE_DEVIATIONS) ** 2  # bad requests from which that margin is under half, and is ignored
 
 
 class ServiceTotals(NamedTuple):
@@ -65,6 +65,7 @@ def fleet_shares(fleet: Fleet, topology: Topology, accounts: Accounts | None = N
 
 
 def _worst_share(bad: Floats, total: Floats) -> float:
+    """The overall share, or the worst service's if that is higher; few bad requests count by their lower bound."""
     if not has_any(total):
         return math.nan
     if not has_any(bad):

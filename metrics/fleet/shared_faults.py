@@ -17,8 +17,8 @@ from metrics.observation import Fleet, Topology
 from metrics.small_arrays import has_any
 
 NEW_S = 3600.0  # a server that was started more recently belongs to the latest release
-SERVERS_MIN = 2
-FAILING_SHARE_MIN = 0.75  # of the servers
+SERVERS_MIN = 2  # servers with requests that a shared fault needs
+FAILING_SHARE_MIN = 0.75  # share of these servers that must fail
 
 
 def failing_releases(fleet: Fleet, topology: Topology) -> list[SharedFault]:

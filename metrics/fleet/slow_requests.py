@@ -1,4 +1,8 @@
-"""Adds up the slow requests of each service for its account, wherever they have waited."""
+"""Computes each service's share of slow requests, including those that were slow in the balancer's queue.
+
+Each signal of slowness gives a weighted share over the service's servers, and the highest share counts. A signal counts
+either slow requests (a log or a histogram) or slow seconds (a balancer's counters).
+"""
 
 from typing import NamedTuple
 
@@ -10,7 +14,7 @@ from metrics.kpi import SLOW_RATIO
 from metrics.observation import Fleet, Floats, RequestCounts, Topology
 from metrics.small_arrays import has_all, has_any
 
-CATCHING_UP_TIMES = 2.0  # of a server's rate in the longest window; the requests of one drained peer add less
+CATCHING_UP_TIMES = 2.0  # multiple of a server's long-term rate that marks a burst; a drained peer adds less
 
 
 class Slowness(NamedTuple):

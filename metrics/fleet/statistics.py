@@ -20,12 +20,12 @@ def has_requests(bad: Floats, total: Floats) -> Bools:
 
 
 def best_quarter(values: Floats, group: Indices) -> Floats:
-    """float64[groups], the lower quartile of each group's values: bad nodes do not move it, even if they are most."""
+    """float64[groups], the lower quartile of each group's values. It holds even if most nodes are bad."""
     return group_quantile(values, group, BEST_QUARTER)
 
 
 def group_quantile(values: Floats, group: NDArray[np.integer], share: float) -> Floats:
-    """float64[groups], the value that this share of each group's known values does not exceed; NaN without any."""
+    """float64[groups], a quantile of each group's non-NaN values, rounded down to a rank; NaN without any."""
     sizes = np.bincount(group)
     if len(sizes) == 1:  # the usual case, in which a plain sort is enough
         known_values = values[~np.isnan(values)]

@@ -1,7 +1,8 @@
 """Measures how long servers are slow after a start, from what their balancer counted.
 
 Caches and connection pools are empty then, and code is compiled. A server has started when it gets requests again
-after a while without any. It has warmed up once its mean duration is no longer unusual beside that of its peers.
+after a while without any. It has warmed up once its mean duration is no longer unusual beside the median of its peers.
+The result is a heuristic: the longest warm-up among the latest starts, plus one step as a margin.
 """
 
 from collections.abc import Iterable
@@ -13,9 +14,9 @@ from metrics.fleet.counted.durations import alike_up_to_ms
 from metrics.fleet.detector.warm_ups import SETTLE_S
 from metrics.observation import Activity, Count
 
-STEP_S = 30.0
-REQUESTS_MIN = 3  # in a period, or its mean is too uncertain
-STARTS_MAX = 6  # the latest ones
+STEP_S = 30.0  # resolution of the counts
+REQUESTS_MIN = 3  # answers that a mean duration needs
+STARTS_MAX = 6  # how many of the latest starts are examined
 
 
 def learned_warm_up_s(totals: Iterable[Activity], service_of: NDArray[np.int32]) -> float | None:

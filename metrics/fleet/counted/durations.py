@@ -1,11 +1,15 @@
-"""Makes mean durations of the sums that a balancer reports, and counts the seconds in which a server was slow.
+"""Turns a balancer's coarse sums of durations into mean durations, and counts the seconds in which a server was slow.
 
-HAProxy's sum rises in steps of 512 ms. So a server's answers are held back until their sum is larger than that error,
-which takes seconds for a quick server, and a single reading for a slow one. The first step of a fault thus vanishes
-among quick answers. It counts afterwards if the next reading has a step too, which rounding cannot explain.
+HAProxy's sum rises in steps of 512 ms. So a server's answers are held back until their sum exceeds that rounding error.
+This takes seconds for a quick server, and one reading for a slow one. A single step may be rounding, so it is averaged
+with the quick answers before it. If the next reading has a step too, the first one counts in full after all.
 
-Slow seconds prove no fault. They compare a server with the last minutes of its peers, and show whether an action has
-helped. What is usual for the whole service is in `metrics/fleet/usual/`.
+A second is slow if its mean exceeds a multiple of the service's baseline. Each server has an exponentially weighted
+mean and variance of its *level*, the logarithm of its mean duration. Updates are clipped, so that a fault moves them
+only slowly. The baseline is their median over the service.
+
+Slow seconds prove no fault, but they show whether an action has helped. The long-term baseline of a whole service is in
+`metrics/fleet/usual/`.
 """
 
 from typing import NamedTuple
@@ -19,18 +23,17 @@ from metrics.fleet.usual.service import SLOWER_TIMES
 from metrics.observation import Bools, Count, Floats, Indices, PerNode
 from metrics.small_arrays import clipped, has_any
 
-LEARN_S = 60.0  # of a service's counts before a second can be slow
-LATEST_S = 10.0  # seconds with answers behind the latest response time of a server
+LEARN_S = 60.0  # how long a service must have been counted before a second can be slow
+LATEST_S = 10.0  # time constant of a server's latest response time, in seconds with answers
 RESOLUTION_MS = 5.0  # counters have whole milliseconds, and a difference of a few of them may be rounding
-NOISE_DEVIATIONS = 1.5  # by which the mean of a second may be above the usual one, and a multiple of the rounding error
-WORTH_MAX = 12.0  # of a mean, in answers: one long request may rule it, however many it has
-# Slow seconds that no single client causes; further ones for each quick second.
-STEADY_S = 20.0
-QUICK_SECOND_S = 10.0
+NOISE_DEVIATIONS = 1.5  # allowance for noise, in standard deviations of the level or in rounding errors
+WORTH_MAX = 12.0  # cap of a mean's effective sample size, since one long request can dominate it
+STEADY_S = 20.0  # balance of slow seconds from which a server is steadily slow; no single client causes so many
+QUICK_SECOND_S = 10.0  # slow seconds that each quick second takes off that balance
 
 
 def alike_up_to_ms(usual_ms: PerNode, times: PerNode = SLOWER_TIMES, tolerated_ms: PerNode = 0.0) -> Floats:
-    """A multiple of the usual duration, or more if counters could not show that difference, or if it is tolerated."""
+    """The longest duration that is not slow: `times` the usual one, or that plus the tolerance if this is more."""
     margin_ms = np.maximum(tolerated_ms, RESOLUTION_MS)
     by_ratio_ms = times * usual_ms
     by_margin_ms = usual_ms + margin_ms
@@ -41,10 +44,10 @@ def alike_up_to_ms(usual_ms: PerNode, times: PerNode = SLOWER_TIMES, tolerated_m
 class Means(NamedTuple):
     """The answers that are released by a reading, float64[N] each; 0 for a server whose answers are held back."""
 
-    worth: Floats  # so many answers without a rounding error would give as accurate a mean
+    worth: Floats  # effective sample size: so many answers without rounding would give as accurate a mean
     level: Floats  # the logarithm of their mean duration in ms
-    as_peer: Floats  # the part of that worth in a mean of all servers, since one that stays slow has a mean more often
-    counts_twice: Bools  # whether the reading before was as slow, and that was not believed then
+    as_peer: Floats  # weight in the peers' mean; lower for a steadily slow server, which yields a mean more often
+    counts_twice: Bools  # whether the previous reading was as slow, but was taken for rounding
 
 
 class SlowSeconds(PerServerArrays):
@@ -166,7 +169,7 @@ class Durations(PerServerArrays):
         return np.asarray(released)
 
     def _learn(self, level: Floats, seconds: Floats, service_of: Indices, tolerated_ms: PerNode) -> None:
-        """Move each server's past towards its latest level, at a limited speed, so that a fault stands out."""
+        """Update each server's mean and variance of the level with a clipped step, then `peers_ms` and `limit_ms`."""
         mean, variance, known_s = self._past
         step_max = np.where(known_s > 0.0, np.log(SLOWER_TIMES) + NOISE_DEVIATIONS * np.sqrt(variance), np.inf)
         step = clipped(level - mean, -step_max, step_max)

@@ -1,4 +1,9 @@
-"""Gives a balancer's counts to the detector, and adds its verdicts to the signals."""
+"""Gives a balancer's counts to the detector, and adds its verdicts to the signals.
+
+This is an adapter. It sorts the counts of each reading into *symptoms*, such as errors, refused connections and late
+requests. The detector (`metrics/fleet/detector/`) runs sequential tests on them (CUSUM), and a fault is *proven* once
+a test passes its threshold. Scores are log-likelihood ratios in nats.
+"""
 
 from collections.abc import Sequence
 from typing import NamedTuple
@@ -18,7 +23,7 @@ from metrics.fleet.statistics import sum_of_others, without_lone_servers
 from metrics.observation import Bools, Count, Floats, Indices, PerNode, RequestCounts
 from metrics.small_arrays import clipped, has_any, indices_of
 
-USUAL_ANSWERS_SHARE_MIN = 0.5  # of a peer's answers must be usual ones, for its durations to be a measure
+USUAL_ANSWERS_SHARE_MIN = 0.5  # share of usual statuses that a peer needs for its durations to be a reference
 # Late requests only count where the peers stall in fewer than one of 400 seconds, and so have workers to spare.
 STALL_NATS = 6.0
 
@@ -32,7 +37,7 @@ class Timing(NamedTuple):
         means: the answers that it releases.
         usual: float64[N], the part of each server's answers whose status its best peer gives as often.
         tolerated_ms: by how much each server may take longer than its peers.
-        are_most_slow: in each server's service, as while its database is.
+        are_most_slow: whether most servers of each one's service are slow, as with a slow database.
     """
 
     means: Means
@@ -45,7 +50,7 @@ class CounterJudge:
     """The evidence in the counts of N servers.
 
     Attributes:
-        detector: has the scores.
+        detector: runs the sequential tests.
         group: intp[N], equal for peers.
     """
 
@@ -81,7 +86,8 @@ class CounterJudge:
         sums[Symptom.SILENT] = waiting.became_late * waiting.is_silent
         sums[Sum.REQUESTS] = good + answered_errors + failed + np.maximum(sums[Symptom.GIVEN_UP], waiting.became_late)
 
-        # In doubt, unusual answers took no time at a peer, and as long as the others at the server that is judged.
+        # The durations of errors and rejections are unknown. To favour the judged server, they count as instant at
+        # its peers, and as average at the server itself.
         worth, level, as_peer, counts_twice = timing.means
         usual = timing.usual
         evidence = sums.copy()
@@ -116,7 +122,7 @@ class CounterJudge:
         )
 
     def drop_before(self, valid_s: Floats) -> None:
-        """Drop the evidence against the servers of which some is older than these many seconds."""
+        """Reset the scores of each server that has evidence older than its `valid_s` seconds."""
         scores = self.detector.scores
         if self.detector.has_attempts:
             self.detector.acquit((scores.age_s * (scores.nats > 0.0)).max(axis=(0, 1)) > valid_s)
@@ -126,7 +132,7 @@ class CounterJudge:
         return {server: self._symptoms[row] for server, row in self._showing(signal).items()}
 
     def judged(self, counts: RequestCounts, has_requests: Bools, on_probation: Bools) -> RequestCounts:
-        """A signal by which only the servers with a proven fault are bad, as long as they have requests.
+        """Return the signal with its scores capped, so that only proven faults of servers with requests count.
 
         A server `on_probation` must show that it is healthy, which takes more than a lack of proof.
         """
@@ -151,7 +157,7 @@ class CounterJudge:
         """The proof of the hypothesis at this index, with estimates of what counters do not count."""
         scores = self.detector.scores
         proof = self.detector.proof(row, server)
-        if self._symptoms[row] is Symptom.SLOW:  # its requests count as slow in the seconds that spoke for that
+        if self._symptoms[row] is Symptom.SLOW:  # the requests of its slow seconds count as slow
             return proof._replace(bad=proof.requests * scores.shown_s[AGAINST_PEERS, row, server] / proof.age_s)
         if self._symptoms[row] is Symptom.SILENT:  # with those that came just after its last answer
             waiting = max(proof.bad, scores.bad[AGAINST_PEERS, self._is_late, server][0])

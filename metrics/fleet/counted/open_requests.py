@@ -1,6 +1,9 @@
-"""Follows the requests that wait for an answer, from a balancer's counts of those that began and ended.
+"""Estimates how many requests wait at each server and for how long, from a balancer's counts of starts and ends.
 
-Counts do not say which request has ended. So the oldest ones are taken to end first, and all ages are lower bounds.
+The backlog is the running sum of starts minus ends. That sum drifts, so it is pulled towards the number that Little's
+law gives from the durations. Counts do not say which request has ended. So the oldest ones are assumed to end first
+(FIFO), and all ages are lower bounds. A *stall* is a reading in which a server has several late requests and answers
+none.
 """
 
 import numpy as np
@@ -13,16 +16,15 @@ from metrics.fleet.windows import USUAL_WINDOWS_S
 from metrics.observation import ANSWER_S, Bools, Count, Floats, Indices
 from metrics.small_arrays import clipped
 
-PATIENCE_TIMES = 5.0  # the usual duration of a service, for which clients wait in any case
-LATE_MIN_S = 0.1  # an earlier request is open at a reading by chance
-# Time constants with which a backlog follows the durations.
-RISE_S = 5.0
-FALL_S = 120.0
-STALL_MIN = 2.0  # late requests, with more of which a silent server stalls
-IDLE_TIMES = 3.0  # the open requests that the durations of the answers explain, from which the others are no queue
-ANSWERED_SHARE_MIN = 0.7  # of its new requests, or a server's backlog is one that it cannot work off
-STANDING_LAG = 0.3  # of a request, which the standing backlog still lacks some six seconds after it has come
-STALLS_UNSEEN = 0.25  # that the peers are taken to have had in any case
+PATIENCE_TIMES = 5.0  # multiple of the usual duration for which clients wait in any case
+LATE_MIN_S = 0.1  # least age of a late request; a younger one is open at a reading by chance
+RISE_S = 5.0  # time constant of the recent means, and of raising the backlog just after counting begins
+FALL_S = 120.0  # time constant of all other corrections of the backlog
+STALL_MIN = 2.0  # a server without answers stalls if it has more late requests than this
+IDLE_TIMES = 3.0  # a standing backlog above this multiple of what Little's law gives is idle streams, not a queue
+ANSWERED_SHARE_MIN = 0.7  # of its new requests; a server that answers fewer has a real queue
+STANDING_LAG = 0.3  # added before rounding down: the smoothed backlog lacks this much of a request after 6 s
+STALLS_UNSEEN = 0.25  # pseudo-count of stalls at the peers (additive smoothing)
 
 
 class OpenRequests(PerServerArrays):
@@ -88,7 +90,7 @@ class OpenRequests(PerServerArrays):
         self._past = self._past * np.exp(-length_s / PAST_S) + [is_stalled, self.is_silent | has_answered]
 
     def _find_idle(self, counts: Floats, length_s: float) -> None:
-        """Every answer of a server with a queue has waited for all requests before it. Here the answers overtake."""
+        """Update `idle`. In a queue, answers would take long; if they stay quick, the standing backlog is idle."""
         weight = min(length_s / RISE_S, 1.0)
         flow = np.array([counts[Count.STARTED], counts[Count.ANSWERED], counts[Count.TOOK_MS] / 1000.0]) / length_s
         self._flow = self._flow + weight * (flow - self._flow)
@@ -106,6 +108,6 @@ class OpenRequests(PerServerArrays):
         return np.asarray(standing * (standing > self._flow[0] * usual_s))
 
     def surprise(self, group: Indices, is_peer: Bools) -> Floats:
-        """How rare a stall is among each server's peers, in nats. With one worker, any long request causes one."""
+        """The surprisal (-ln p) of a stall among each server's peers. With one worker, any long request stalls it."""
         stalled, readings = sums_of_peers(self._past * is_peer, group)
         return np.asarray(np.log((readings + STALLS_UNSEEN) / (stalled + STALLS_UNSEEN)))

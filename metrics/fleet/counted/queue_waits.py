@@ -2,6 +2,8 @@
 
 The balancer only says how many requests wait. It serves the oldest ones first, so the requests that have ended since a
 reading show which of those in its queue are done. Unlike Little's law, this also holds while the queue changes.
+
+The mean wait is the area under the queue length, counting only the requests that ended, divided by their number.
 """
 
 from collections.abc import Sequence
@@ -26,7 +28,7 @@ class QueueWaits(NamedTuple):
 
 
 def queue_waits(history: Floats, ages_s: Floats, lengths_s: Floats, windows_s: Sequence[float]) -> QueueWaits:
-    """The waits by T readings, the oldest first, with their ages and lengths.
+    """Estimate the waits from T readings, the oldest first, with their ages and lengths.
 
     `history` is float64[3, T, S]: the requests in the queue, those at the servers, and those that have ended.
     """

@@ -8,7 +8,7 @@ from metrics.observation import Activity, Count, NodeId, columns_of
 from metrics.recent_requests import RecentRequests
 from metrics.small_arrays import has_any
 
-REQUESTS_MIN = 64  # that are kept of each server, once it has had so many
+REQUESTS_MIN = 64  # requests at which the newer sum is full, and so the fewest that are kept
 
 _ROWS = np.array([Count.ENDED, Count.GIVEN_UP, Count.ERRORS, Count.NOT_CONNECTED, Count.REJECTED, Count.REDIRECTED])
 _NEWER = slice(0, len(_ROWS))
@@ -16,7 +16,7 @@ _OLDER = slice(len(_ROWS), -1)  # the last row has the time of the latest reques
 
 
 class RecentStatuses:
-    """Two sums for each server. The newer replaces the older when it is full, so a drained server keeps both."""
+    """Keeps two sums per server. A full newer sum replaces the older one, so a drained server keeps its counts."""
 
     def __init__(self) -> None:
         # Each reading replaces this as a whole, so that any thread may call `of`.

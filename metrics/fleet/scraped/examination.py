@@ -1,10 +1,12 @@
 """Gives the scrapes of some services to the detector, and describes the faults that it proves.
 
-The detector judges each server on all routes together. A fault of one rare route is lost in that, so a second detector
-takes each route of each server for a server of its own. Only large faults count there, as there are many routes.
+The detector (`metrics/fleet/detector/`) runs CUSUM tests (Page 1954) of each server against its peers and its own past.
+A *proof* is a test that has passed its threshold. One detector judges each server on all routes together. That hides a
+fault of one rare route, so a second one treats each *pair* of a server and a route as a server. Only large faults count
+there, as there are many routes.
 
-A proof outlasts a drain. It convicts the server again once the requests since its return have confirmed it, and until
-they do so or end it, the server is in doubt.
+A proof outlasts a drain. But it is reported again only after a second CUSUM, over the requests since the return, has
+confirmed it. An *excuse* is a reason why a proven difference may be no fault, such as a cold cache.
 """
 
 from collections.abc import Iterator, Sequence
@@ -27,13 +29,14 @@ from metrics.fleet.scraped.scrapes import Scrapes, Standing
 from metrics.fleet.statistics import TINY, group_sizes
 from metrics.observation import Bools, Floats, Indices, NodeId, PerNode
 
-MACHINE_TIMES = 5.0  # the peers' duration, which a slower machine stays below
-CACHE_WAIT_S = 300.0  # for which slowness on only some routes may be a cache that fills
-LARGE_EFFECT = 0.2  # a share, a suspicion or a lag that is beyond everyday differences
-CONFIRMED_S = 120.0  # with which the evidence for a proven fault fades, unless new requests confirm it
-JOINED_REQUESTS = 100.0  # of its peers before its first, from which a server has joined later
-_STUCK = ROWS  # a further row of sums
-# On a single route, one client may cause the errors. So they count like rejections, only in place of other answers.
+MACHINE_TIMES = 5.0  # multiple of the peers' duration that slower hardware can explain
+CACHE_WAIT_S = 300.0  # how long slowness on only some routes is excused as a cold cache
+LARGE_EFFECT = 0.2  # threshold for a large fault on a route, a strong suspicion, and a route with notable traffic
+CONFIRMED_S = 120.0  # time constant with which the confirmation of a proven fault fades
+JOINED_REQUESTS = 100.0  # a server has joined late if an average server had so many requests before its first
+_STUCK = ROWS  # index of an extra row of sums: the requests that took over `STUCK_TIMES` the usual duration
+# For each kind, the row that the per-route detector reads, and the symptom that it tests it as. On a single route, one
+# client may cause the errors. So they count like rejections: only if they replace other answers.
 _ON_A_ROUTE = {Symptom.ERRORS: (Symptom.ERRORS, Symptom.REJECTED), Symptom.SLOW: (_STUCK, Symptom.LATE)}
 _SHOWN_BY = {Symptom.SLOW: (Symptom.LATE,), Symptom.REJECTED: (Symptom.REDIRECTS,)}  # besides the symptom itself
 
@@ -59,7 +62,7 @@ class Fault(NamedTuple):
 
 
 class _ConfirmingDetector(Detector):
-    """A detector whose proofs only show while recent evidence confirms them; it begins at a start or a return."""
+    """A detector that reports a proof only while a second CUSUM, reset at each start or return, confirms it."""
 
     def __init__(self, symptoms: Sequence[Symptom]) -> None:
         super().__init__(symptoms)
@@ -109,7 +112,7 @@ class Examination:
         self._has_warm_up = np.zeros(len(nodes), np.bool_)
 
     def follow(self, scrapes: Scrapes) -> None:
-        """Find its servers in the scrapes that `add` gets next."""
+        """Map the columns of these scrapes to servers and routes. Call it before `add`."""
         columns = [column for column, (node, _) in enumerate(scrapes.pairs) if node in self._numbers]
         pairs = (scrapes.pairs[column] for column in columns)
         keys = [(self._numbers[node], self._routes.setdefault(route, len(self._routes))) for node, route in pairs]
@@ -154,9 +157,8 @@ class Examination:
         )
         peers = sums_by(self._route_group, sums, len(server))[:, self._route_group] - sums
         expected = peers * (sums[Sum.REQUESTS] / np.maximum(peers[Sum.REQUESTS], WEIGHT_MIN))
-        begins = (suspicion < LARGE_EFFECT) & (
-            detector.suspicion() >= LARGE_EFFECT
-        )  # what came before would dilute the figures
+        # The sums start again when a server becomes suspect, since earlier requests would dilute its figures.
+        begins = (suspicion < LARGE_EFFECT) & (detector.suspicion() >= LARGE_EFFECT)
         self._latest *= np.exp(-self._seconds / RECENT_S) * ~begins[server]
         self._latest += np.array([sums, expected]) * (peers[Sum.REQUESTS] > WEIGHT_MIN)
         quick_requests = self._latest[:, Sum.REQUESTS] - self._latest[:, Symptom.SLOW]
@@ -167,7 +169,7 @@ class Examination:
     def faults(self) -> Iterator[Fault]:
         """A fault of each server that shows any; if possible, one without an excuse.
 
-        It is none if the peers have only become quicker, or if most servers have always been like that.
+        An excused fault is left out if the peers have only become quicker, or if most servers have always had it.
         """
         detector = self.detector
         is_showing = detector.is_showing()
@@ -188,7 +190,7 @@ class Examination:
         return np.asarray(on_a_route | self.detector.scores.is_proven.all(axis=0).any(axis=0))
 
     def has_proof(self) -> Bools:
-        """bool[N], the same with the servers that have always been worse."""
+        """bool[N], the servers that are proven to have become worse, or to be worse than their peers."""
         return np.asarray(self.has_changed() | self.detector.is_proven.any(axis=0))
 
     def suspicion(self) -> Floats:
@@ -244,6 +246,7 @@ class Examination:
         warm_ups.add(0.0, timed, lag / (timed + TINY), past_lag / (timed + TINY))
 
     def _judge_routes(self, sums: Floats, weights: Floats) -> None:
+        """Give the interval to the per-route detector, with each pair as a server."""
         source_row, symptom = _ON_A_ROUTE[self.kind]
         route_sums = np.zeros_like(sums[:ROWS])
         route_sums[[Sum.REQUESTS, symptom]] = sums[[Sum.REQUESTS, source_row]]
@@ -273,7 +276,7 @@ class Examination:
         return Fault(server, symptom, proof, route, on_route.tolist(), excuse)
 
     def _share_of_healthy(self, server: int, symptom: Symptom) -> float:
-        """The latest share at its healthy peers if others have a fault too, as these were peers at first; else NaN."""
+        """The latest share at the healthy peers if several servers of the group have a fault; else NaN."""
         is_peer = self.group == self.group[server]
         has_fault = self.detector.is_proven.any(axis=0)
         sums = self._latest[0][:, (is_peer & ~has_fault)[self._server]].sum(axis=1)

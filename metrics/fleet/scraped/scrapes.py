@@ -10,7 +10,7 @@ class Scrapes(NamedTuple):
     """What some servers did in T intervals, with a column for each of n pairs of a server and a route.
 
     Attributes:
-        pairs: the names of both.
+        pairs: the names of the server and the route of each column.
         sums: float64[T, ROWS, n], as in `Interval`; the requests are NaN without data. Durations are not filled in.
         upto: float64[T, n, B], the requests up to each bound of a histogram; NaN without that bucket.
         bounds_s: float64[B], these bounds, ascending; the last one is infinite.
@@ -25,13 +25,13 @@ class Scrapes(NamedTuple):
 
 
 class Standing(NamedTuple):
-    """The N servers of an examination at the end of an interval.
+    """The state of the N servers of an examination at the end of an interval.
 
     Attributes:
         is_active: whether each is in service.
         evidence_s, up_s, warm_up_s: as in `Counts`. The first two are negative before a start or a return.
         tolerated_s: by how much each may always be slower than its peers.
-        has_own_clients: whether its clients stay with it.
+        has_own_clients: whether each has sticky clients.
     """
 
     is_active: Bools

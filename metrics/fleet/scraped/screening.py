@@ -1,5 +1,8 @@
 """Picks the servers that are worth an examination, from totals that are cheap to read for all.
 
+Bad requests are screened by a binomial z-score against the peers' share, with a minimum effect size. Durations are
+screened by their ratio to the peers' median.
+
 Nothing here is a verdict. A server that is picked in vain costs some queries, so the limits are low.
 """
 
@@ -8,10 +11,10 @@ import numpy as np
 from metrics.fleet.statistics import middle_of_others, sum_of_others
 from metrics.observation import Bools, Floats, Indices, PerNode
 
-NOISE_DEVIATIONS = 4.0  # by which a count of bad requests may differ by chance
-WORSE_PART = 0.2  # of `worse_by`
+NOISE_DEVIATIONS = 4.0  # standard deviations by which a count of bad requests may differ by chance
+WORSE_PART = 0.2  # part of the tolerated difference `worse_by` that is enough for an examination
 ROUTE_RATE = 0.25  # bad requests a second, which may be a whole route of a busy server
-MEAN_TIMES = 1.2
+MEAN_TIMES = 1.2  # multiple of the peers' median duration that is enough, before a margin for few requests
 
 
 def surplus(bad: Floats, total: Floats, group: Indices, worse_by: PerNode, window_s: float) -> Floats:

@@ -1,5 +1,7 @@
 """Estimates the failed and slow requests that IACE spares users, and those that they still get from bad servers.
 
+The estimate is a counterfactual, made by the heuristic rules below.
+
 Each tick, a server *lacks* the requests that its balancer would have sent it at the present load, less those that it
 gets. They count with the server's share of bad requests, beyond that of its peers. The estimate decides nothing.
 
@@ -11,7 +13,7 @@ gets. They count with the server's share of bad requests, beyond that of its pee
 - Nothing counts for an operator's drain, or for one that did not help or overloaded the peers.
 - A drain outlasts a restart of IACE. So the next process continues the estimate, and counts the time in between.
 
-That is the best guess, which JSON has. Reports state a lower bound instead. It has only the times between two findings
+The JSON output has this best guess. Reports state a lower bound instead. It counts only the time between two findings
 of the fault, and slow requests only where a log or a histogram counts them. No upper bound holds, since a fault may
 grow during a drain, or might have overloaded the whole service.
 
@@ -31,7 +33,7 @@ from metrics.spared_estimate import SPARED_NOTE, IsolationOutcome, SparedEstimat
 from metrics.stored_notes import read_note
 
 STORED_VERSION = 2
-DOWNTIME_MAX_S = 900.0  # after a longer one, nothing is known of the load or the faults
+DOWNTIME_MAX_S = 900.0  # after a longer downtime of IACE, the stored load and faults are out of date
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,7 +52,7 @@ class SparedRequests(SparedEstimate):
         self._relapse_s = relapse_s
         self._faults: dict[NodeId, Fault] = {}
         self._at_s: float | None = None
-        self._downtime_s = 0.0  # that the next tick counts
+        self._downtime_s = 0.0  # time in which IACE did not run; the next tick counts it
 
     def stored(self, unix_s: float, *, is_final: bool) -> str:
         """The faults as JSON, for the next process; "" without any. `is_final` if no tick follows."""

@@ -1,4 +1,12 @@
-"""Follows the fault of one server, and counts the bad requests that it would have caused; see `estimate.py`."""
+"""Estimates how many failed and slow requests one bad server would have caused, had IACE not drained it.
+
+The estimate is a heuristic: the requests that the server *lacks* (would have got without IACE, but did not), times its
+share of bad requests during the fault. That share is a running mean with a capped weight. The lower bound, named
+`least` here, uses the low end of its Wald interval. Spared requests stay *unproven* until the isolation has helped, or
+has lasted for `VERDICT_S` with the users' requests in view. A server's *pull* is its traffic relative to a peer's.
+
+`estimate.py` lists the rules.
+"""
 
 import math
 from dataclasses import dataclass, field
@@ -14,23 +22,22 @@ from metrics.observation import RequestCounts
 from metrics.spared_estimate import IsolationOutcome, RequestTotals
 
 TIME_CONSTANT_S = 30.0  # of the peers' response time, and of the rate at which a server lacks requests
-UNSEEN_PART = 0.5  # of the time without requests, for which a fault is taken to last
-VERDICT_S = 30.0  # within which an isolation that does not help is found out
-CHECK_MAX_S = 15.0  # for which a health check that hangs may show no result
-# A server's earlier requests have at most this weight beside its latest ones. A rare fault needs more of them.
-EARLIER_REQUESTS_MAX = 50.0
-EARLIER_BAD_MAX = 30.0
-SLOW_SCALE = 3.0  # a mean of twice the peers' response time then means 28 % slow requests, and five times 74 %
-TIMED_REQUESTS_MAX = 15.0  # behind its mean response time, so that one long request does not set it
-TIMED_FOR_S = 60.0  # after which these have faded, since a fault may grow during a drain
-LOAD_TIMES = 2.0  # the most by which further load explains longer response times of the peers, in relative terms
-PEERS_CHANCE = 0.1  # by which these vary anyway
+UNSEEN_PART = 0.5  # part of a drain for which the fault is assumed to last, unless it shows again
+VERDICT_S = 30.0  # time within which an isolation that does not help is found out
+CHECK_MAX_S = 15.0  # how long a health check that hangs may show no result
+EARLIER_REQUESTS_MAX = 50.0  # cap of the weight of earlier requests in a server's share
+EARLIER_BAD_MAX = 30.0  # for a rare fault, that cap rises until it covers so many bad requests
+SLOW_SCALE = 3.0  # scale of `_slow_share_at`: twice the peers' mean gives 28 % slow requests, five times 74 %
+TIMED_REQUESTS_MAX = 15.0  # cap of the weight of earlier requests in a server's mean response time
+TIMED_FOR_S = 60.0  # time constant with which that weight fades, since a fault may grow during a drain
+LOAD_TIMES = 2.0  # most relative rise in the peers' response time per relative rise in their load
+PEERS_CHANCE = 0.1  # relative rise in the peers' response time that is only noise
 SLOW_TIMES = 2.0  # the response time of a failing server, relative to its peers', from which its errors are slow
 UNTIMED_SHARE_MIN = 0.9  # of failures, from which a server without a response time fails at once
 RECOUNTED_PART = 0.75  # of the bad requests in the window of a new fault, which the next windows show again
-SHARE_DEVIATIONS = 2.0  # by which a server's true share of failures may differ from that of its latest requests
-TIMEOUT_MS = 30_000.0  # for which a request is taken to wait at a server that gives no answers
-TIMEOUT_MAX_MS = 300_000.0  # the same for the lower bound
+SHARE_DEVIATIONS = 2.0  # standard errors that the lower bound subtracts from a share
+TIMEOUT_MS = 30_000.0  # how long a request is assumed to wait at a server that gives no answers
+TIMEOUT_MAX_MS = 300_000.0  # the longest such wait, which the lower bound assumes
 
 
 @dataclass(slots=True)
@@ -48,7 +55,7 @@ class _Share:
 
     @property
     def lowest(self) -> float:
-        """The lowest share that its requests suggest."""
+        """The low end of the share's Wald interval."""
         return max(self.value - self._margin(), 0.0)
 
     def has_paused(self) -> bool:
@@ -95,16 +102,16 @@ class Fault:
     _failed: _Share = field(default_factory=_Share)
     _slow: _Share = field(default_factory=_Share)
     _slow_ms: float = 0.0  # its recent mean response time while it was slow
-    _timed_requests: float = 0.0  # behind that
+    _timed_requests: float = 0.0  # the weight of that mean
     # The highest such mean relative to the peers'. A lower weight shortens its queue, so the latest would be too low.
     _worst_times: float = 1.0
     _peers_ms: float = math.nan  # their recent mean response time
     _first_peers_ms: float = math.nan  # the same before they got its requests
     _own_ms: float = math.nan
     _hangs: bool = False  # whether its failed requests wait for a timeout, which its response time leaves out
-    _usual_pull: float = math.nan
-    _users_failed: float = 0.0
-    _tries_failed: float = 0.0
+    _usual_pull: float = math.nan  # its requests relative to a peer's, before the drain
+    _users_failed: float = 0.0  # failures that reached the service's users
+    _tries_failed: float = 0.0  # failures at its servers, including those that a retry has hidden
     _owed: float = 0.0  # requests that it has lacked, and that count if it still has its fault
     _lacking_rate: float = 0.0  # its recent mean, in requests a second
     _has_been_down: bool = False
@@ -187,7 +194,7 @@ class Fault:
         return totals
 
     def _count_least(self, reading: Reading, lacking: float, *, looks_bad: bool) -> None:
-        """Count the requests that it has lacked between two times at which it showed its fault."""
+        """Add to the lower bound the requests that the server has lacked between two findings of its fault."""
         # By load, a server that hangs gets a new request for each timeout, which may be far longer than we assume.
         is_timed_by_timeout = self._hangs and reading.is_chosen_by_load
         self._unconfirmed += lacking * TIMEOUT_MS / TIMEOUT_MAX_MS if is_timed_by_timeout else lacking
@@ -299,7 +306,7 @@ class Fault:
         return self._users_failed / self._tries_failed if self._tries_failed else 1.0
 
     def _least_visible(self) -> float:
-        """The lowest such part that the failures suggest."""
+        """The low end of the Wald interval of `_visible`."""
         visible = self._visible()
         margin = SHARE_DEVIATIONS * math.sqrt(visible * (1.0 - visible) / max(self._tries_failed, 1.0))
         return max(visible - margin, 0.0)

@@ -1,4 +1,8 @@
-"""Describes a server beside its peers at one tick, for the estimate in `estimate.py`."""
+"""Reads a server's request rates and response time, and those of its peers, for the estimate in `estimate.py`.
+
+A server's *pull* is its requests relative to a peer's. For a balancer that prefers idle servers, it comes from a simple
+closed-loop model: each server gets its next request after its response time plus an idle time that all have in common.
+"""
 
 import math
 from functools import cached_property
@@ -11,10 +15,9 @@ from metrics.fleet.server_load import response_ms
 from metrics.kpi import ERROR_RATIO, SLOW_RATIO
 from metrics.observation import Bools, Counts, Floats, Indices, RequestCounts, Servers, Topology
 
-# Even while no server is idle, a server waits for its turn: a quick one for this part of a peer's response time, and a
-# slow one for this part of the time between two requests to a server.
-QUICK_WAIT = 0.3
-SLOW_WAIT = 0.75
+# Lower bounds of the idle time. Even under full load, a server waits for its turn.
+QUICK_WAIT = 0.3  # for a quick server, as a part of a peer's response time
+SLOW_WAIT = 0.75  # for a slow server, as a part of the time between two requests to a server
 
 
 class Rates(NamedTuple):

@@ -1,4 +1,9 @@
-"""Keeps the memories of all services, and gives each the sample of its typical server."""
+"""Keeps the response-time baseline of every service, and feeds it one sample per reading.
+
+A sample describes the *typical server*: the median response time and request rate over the service's servers. So one
+slow server does not make its service slow. `service.py` learns from the samples and detects slowdowns. After a
+blue/green switch, the service that takes over the requests can inherit the baseline of the other one.
+"""
 
 import math
 from collections.abc import Iterator, Mapping, Sequence
@@ -21,9 +26,9 @@ from metrics.small_arrays import has_any
 from metrics.time_text import DAY_S
 
 FAILING_SHARE = 0.1  # of a service's requests; while more fail, its response time does not show what is usual
-TIME_MIN_MS = 0.1
-RATE_WINDOW_S = USUAL_WINDOWS_S[1]  # the time behind the rates of a reading, at least
-YOUNG_S = 120.0  # of its present requests; a service that has calmly answered fewer has no past of its own
+TIME_MIN_MS = 0.1  # floor of a response time, so that its logarithm is finite
+RATE_WINDOW_S = USUAL_WINDOWS_S[1]  # shortest window that the rates of a reading cover
+YOUNG_S = 120.0  # a service needs so many seconds' worth of its present requests in calm time to have its own baseline
 
 
 class ServerTimes(NamedTuple):

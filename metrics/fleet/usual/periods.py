@@ -1,4 +1,9 @@
-"""Keeps a week of a service in quarters of an hour, and answers what was usual in them."""
+"""Keeps a week of a service's response times and load in 15-minute periods, and looks up its baseline in them.
+
+The lookup is a nearest-neighbour estimate: it takes the *calm* periods (neither slow nor failing) with the most similar
+load on a log scale, and returns the lower quartile of their response times. Slowness that recurs daily, such as a
+nightly job, is the median over earlier days at the same time of day.
+"""
 
 import math
 from typing import NamedTuple
@@ -12,14 +17,14 @@ PERIOD_S = 900.0
 KEPT_DAYS = 7
 PERIODS_A_DAY = round(DAY_S / PERIOD_S)
 CALM_MIN_S = 30.0  # a period with less calm time shows no response time
-ANSWERS_MIN = 10.0  # nor does one in which a server gave fewer answers
+ANSWERS_MIN = 10.0  # nor does a period in which a typical server gave fewer answers
 ALIKE_TIMES = 1.3  # a response time up to this multiple of the usual one shows no change
 LATELY_S = 300.0  # time constant of the figures of the latest calm time
-SIMILAR_LOAD = math.log(1.25)
-QUIETER_WEIGHT = 1.0 / 3.0  # so periods with half the load are still similar, and a leak shows on a busy morning
+SIMILAR_LOAD = math.log(1.25)  # how much further than the nearest period a similar one may be, in log load
+QUIETER_WEIGHT = 1.0 / 3.0  # scales the distance to quieter periods, so that a leak shows on a busy morning
 USUAL_QUANTILE = 0.25  # of the periods with a similar load; a higher one would follow a leak
-CARRIED_MIN_S = 300.0  # for which servers must have carried a load
-CARRIED_DAYS = 2
+CARRIED_MIN_S = 300.0  # calm time that a period needs to show that servers can carry its load
+CARRIED_DAYS = 2  # age up to which a period shows that
 
 
 class Period(NamedTuple):

@@ -1,9 +1,11 @@
-"""Separates other requests from slower requests, by the routes and the clients in an access log.
+"""Tells a shift to heavier requests from a real slowdown, by the routes and the clients in an access log.
 
 A *kind* of request is a route of a service, in one of three sorts: the requests of a heavy client, long-lived ones, and
-all others. So a crawler's requests are a kind of their own even on the visitors' routes. Each kind is remembered for
-the latest seconds, and for the last calm minutes of its service. The *usual mix* weighs the kinds as they were
-requested in those minutes.
+all others. So a crawler's requests are a kind of their own even on the visitors' routes. Each kind has exponentially
+weighted counts and geometric mean durations, for the latest seconds and for the last calm minutes of its service.
+
+The method is direct standardisation, as in a Laspeyres index: the latest durations are weighted by the *usual mix*, the
+shares of the kinds in those calm minutes. The mix is *heavier* if the latest shares give a clearly higher mean.
 
 A heavier mix can stay, as when users arrive at nine after a night with nothing but monitors. So its additional kinds
 are compared with their own last hour.
@@ -33,17 +35,17 @@ from metrics.time_text import HOUR_S
 LATEST_S = 10.0  # time constant of the latest requests
 REQUESTS_MAX = 20_000  # of a reading; an even sample of more shows the same mix
 HEAVY_SHARE = 0.1  # of a service's requests in a reading, from which their client is a heavy one
-HEAVY_MIN = 3
+HEAVY_MIN = 3  # requests in a reading that a heavy client sends at least
 PROXY_SHARE = 0.9  # an address that sends more is a proxy in front of many clients
-CALM_MIN = 30.0  # requests that show the usual mix
-RECENT_MIN = 0.01  # a single request has faded to this after 45 s
+CALM_MIN = 30.0  # calm requests that are needed to know the usual mix
+RECENT_MIN = 0.01  # faded count from which a kind is still requested; one request fades to this in 45 s
 RECENT_SHARE_MIN = 0.5  # of the usual mix, which must still be requested
 WEIGHT_MIN = 0.005  # a kind with fewer latest and calm requests is forgotten
-_KINDS_A_SERVICE = 1 << 32
+_KINDS_A_SERVICE = 1 << 32  # a kind's key is service * _KINDS_A_SERVICE + (route - NO_ROUTE) * _SORTS + sort
 _OF_USERS, _OF_HEAVY_CLIENT, _LONG_LIVED = range(3)
 _SORTS = 4
-_COUNT = 0
-_LOG_MS = 1
+_COUNT = 0  # row of the request counts
+_LOG_MS = 1  # row of the sums of log durations
 
 
 class RoutedRequests(NamedTuple):
@@ -140,7 +142,7 @@ class RequestMixes:
         self._services = services
 
     def _count(self, requests: Requests, service_of: Integers) -> None:
-        """Make the good answers among these requests the new ones of their kinds. Errors are often quick."""
+        """Count the good answers among these requests by kind, into `_new`. Errors are often quick, so are left out."""
         stride = 1 + len(requests) // REQUESTS_MAX
         requests = requests[::stride]
         is_timed = (requests.took_ms >= 0.0) & (requests.took_ms < np.inf)

@@ -2,6 +2,9 @@
 
 A crawler raises the mean response time with its expensive pages, although visitors may be as quick as ever. Counters
 cannot separate the two. They do show that the additional requests came at the same time, so a release is not the cause.
+
+The method is a before-and-after comparison of exponentially weighted means. Once the response time has risen, the
+request rate is tested against the earlier one by a z-test of two Poisson rates, with a minimum effect size.
 """
 
 import math
@@ -10,13 +13,13 @@ from dataclasses import dataclass
 from metrics.fleet.usual.periods import ALIKE_TIMES, LATELY_S
 
 LATEST_S = 60.0  # time constant of the figures since a rise
-ONSET_S = 180.0  # within which the requests must have risen as well
+ONSET_S = 180.0  # time after the response time rose within which the requests must have risen too
 RISE_MIN = 0.15  # of the earlier requests; the time of day adds far less within `ONSET_S`
-NOISE_DEVIATIONS = 3.5  # of chance, which is high because every sample of the onset is a further test
+NOISE_DEVIATIONS = 3.5  # threshold of the z-test; high because every sample of the onset is a further test
 FOLLOW_S = 1200.0  # time constant with which the earlier requests follow the time of day during a rise
-ORDINARY_S = 1800.0  # after which a rise is ordinary traffic, if the service is not slow for that load
+ORDINARY_S = 1800.0  # time after which a rise is ordinary traffic, if the service is not slow for that load
 EXPENSIVE_MS = 3000.0  # if each additional request would have to take longer, the others are slow too
-WORSE_TIMES = 2.0  # the same, as a multiple of what they took at the onset
+WORSE_TIMES = 2.0  # the others are also slow if that time grows to this multiple of its value at the onset
 
 
 @dataclass(slots=True)
@@ -24,8 +27,8 @@ class RequestRise:
     """The requests a second of a whole service, and its response time.
 
     Attributes:
-        before_rate, before_ms, before_s: both before the response time rose, and the time behind them; at first 0.
-        rate, time_ms, longer_s: both in the latest minute since then, and how long ago that was.
+        before_rate, before_ms, before_s: the means before the response time rose, and the time that they cover.
+        rate, time_ms, longer_s: the means of the latest minute, and the time since the response time rose.
         extra_rate, extra_ms: the requests that came at the onset, and how long each takes if it alone is slow; else 0.
     """
 
@@ -84,6 +87,7 @@ class RequestRise:
             self.before_rate = max(self.before_rate + drift, 0.0)
 
     def _is_clear(self, extra_rate: float, measured_s: float) -> bool:
+        """Whether the rise is both large and significant; the variance is that of a difference of Poisson rates."""
         variance = max(self.before_rate, 1.0 / self.before_s) * (1.0 / measured_s + 1.0 / self.before_s)
         return extra_rate > max(RISE_MIN * self.before_rate, NOISE_DEVIATIONS * math.sqrt(variance))
 

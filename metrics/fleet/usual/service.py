@@ -1,9 +1,14 @@
-"""Follows the response time of one service: learns from its calm time, and finds when it is slower than usual.
+"""Learns the usual response time of one service, and detects when the service is slower than that.
 
-Slow time teaches nothing, however long it lasts. It stops being a problem only if it recurs at the same time of most
-days, or if it is accepted as the new normal, which the governor decides. An acceptance ends when the old speed returns.
+The method is a one-sided CUSUM (Page 1954) of ln(response time / limit), where the limit is `SLOWER_TIMES` the baseline
+for the present load (`periods.py`). The sum is called `evidence`. A slowdown begins when it reaches
+`EVIDENCE_REQUIRED`, and ends when it is back at 0.
 
-Other requests are not slower requests. Where a log shows a heavier mix, only the time of the usual mix is judged.
+The baseline learns only from *calm* time, in which the service is neither slow nor failing. So slowness stops being a
+problem only if it recurs at the same time of most days, or if the governor *accepts* it as the new normal. A second
+CUSUM ends an acceptance when the old speed returns.
+
+If an access log shows a shift to heavier requests, only the response time of the usual mix is judged.
 
 Source: docs/usual.md.
 """
@@ -19,14 +24,13 @@ from metrics.fleet.usual.request_rise import RequestRise
 from metrics.time_text import DAY_S, HOUR_S
 
 SLOWER_TIMES = 1.75  # multiple of the usual response time from which a service, or a second of a server, is slow
-NOTICEABLE_MS = 20.0  # a service that takes less than this longer is not slow
-# The evidence grows each second by the logarithm of how far the response time is above its limit. A service that
-# takes ten times as long has enough after 12 s, and one that takes twice as long after 150 s.
+NOTICEABLE_MS = 20.0  # least rise in the response time that can count as slow
+# The CUSUM threshold. A service that takes ten times as long reaches it after 12 s, and twice as long after 150 s.
 EVIDENCE_REQUIRED = 20.0
-EVIDENCE_A_SECOND_MAX = math.log(10.0 / SLOWER_TIMES)
-SETTLING_S = HOUR_S  # in which the sources' limits for single servers follow an accepted response time
-OUTDATED_S = DAY_S / 2.0  # without requests, after which earlier slowness says nothing about the present
-LASTING_S = 2.0 * HOUR_S  # after which a far quicker time is no odd stretch, however long the past is
+EVIDENCE_A_SECOND_MAX = math.log(10.0 / SLOWER_TIMES)  # cap of one second's CUSUM step, against spikes
+SETTLING_S = HOUR_S  # time that the limits for single servers need to adapt to an accepted response time
+OUTDATED_S = DAY_S / 2.0  # time without requests after which earlier slowness is forgotten
+LASTING_S = 2.0 * HOUR_S  # time after which a much quicker speed is learned, and a new baseline is trusted
 
 
 class HeavierMix(NamedTuple):
@@ -79,7 +83,7 @@ class Present:
     Attributes:
         seen_at: its latest sample.
         calm_at, calm_ms: the latest time without any sign of slowness, and the response time in the minutes before.
-        evidence: that it is slow; at most `EVIDENCE_REQUIRED`.
+        evidence: the CUSUM of its slowness; at most `EVIDENCE_REQUIRED`.
         slow_at: since when it is known to be slow; 0 if it is not.
         accepted_at, accepted_ms: when slowness was last accepted as the new normal, and the response time then.
         former_ms: the response time before that slowness; 0 if it is unknown, or if the acceptance has ended.
@@ -104,7 +108,7 @@ class ServiceMemory:
 
     Attributes:
         is_calm: whether the latest sample has shown no sign of slowness.
-        is_ordinary: whether it has not shown heavier requests either.
+        is_ordinary: whether it is calm, and no heavier mix of requests has raised its response time.
     """
 
     def __init__(
@@ -116,9 +120,9 @@ class ServiceMemory:
         self.is_calm = False
         self.is_ordinary = False
         self._harmless_s = 0.0  # for how long a heavier mix has not raised the response time
-        self._quick_s = 0.0  # for how much longer it has lately been far quicker than usual than not
+        self._quick_s = 0.0  # recent time at a much quicker speed than usual, minus the other time
         self._latest = Sample(at_s=0.0, length_s=0.0, evidence_s=0.0, time_ms=0.0, rate=1.0)
-        self._return_evidence = 0.0  # that the speed before an acceptance is back
+        self._return_evidence = 0.0  # CUSUM for the return of the speed before an acceptance
 
     @property
     def has_acceptance(self) -> bool:
@@ -166,13 +170,13 @@ class ServiceMemory:
         return self._figures(sample, usual_ms, measured_ms)
 
     def note_idle(self, at_s: float) -> None:
-        """Take in that it has no requests. If it is slow when they return, that has not begun before."""
+        """Note that the service has no requests, so that a later slowdown is not dated to before this time."""
         self.rise = RequestRise()
         if not self.present.evidence:
             self.present.calm_at = at_s
 
     def accept(self, at_s: float) -> bool:
-        """Learn anew if it was slow at this time, or has not been seen since, and return whether that is so.
+        """Accept the present speed as normal if the service was slow at `at_s` or unseen since; return whether so.
 
         The second happens if another controller has governed meanwhile.
         """
@@ -203,7 +207,7 @@ class ServiceMemory:
         return sample if mix.is_slower else sample._replace(time_ms=usual_mix_ms)
 
     def _weigh_return(self, sample: Sample) -> None:
-        """End an acceptance once the response time has long enough been nearer to the former one than to that."""
+        """Do one step of the CUSUM that ends an acceptance; its reference is midway between old and accepted speed."""
         present = self.present
         slow_ms = max(present.accepted_ms, _limit_ms(present.former_ms, sample))
         if ALIKE_TIMES * sample.time_ms >= slow_ms:
@@ -227,7 +231,7 @@ class ServiceMemory:
         present.returned_at = sample.at_s
 
     def weigh(self, sample: Sample, limit_ms: float) -> None:
-        """Add a sample to the evidence. Slowness begins when that is complete, and ends when none is left."""
+        """Do one CUSUM step. Slowness begins at `EVIDENCE_REQUIRED`, and ends at 0."""
         present = self.present
         step = min(math.log(sample.time_ms) - math.log(limit_ms), EVIDENCE_A_SECOND_MAX) * sample.evidence_s
         present.evidence = min(max(present.evidence + step, 0.0), EVIDENCE_REQUIRED)
@@ -237,6 +241,7 @@ class ServiceMemory:
             present.slow_at = sample.at_s
 
     def _learn(self, sample: Sample, usual_ms: float) -> None:
+        """Add a calm sample to the baseline, unless its requests or its speed are untypical."""
         present = self.present
         has_other_requests = sample.heavier_mix is not None or self.rise.is_raised()
         is_typical = not has_other_requests and not self._is_odd_stretch(sample, usual_ms)
@@ -317,7 +322,7 @@ class ServiceMemory:
 
 
 def proves_slowness(times_ms: Iterable[float], usual_ms: float, step_s: float) -> bool:
-    """Return whether response times, each of so many seconds, complete the evidence that a service is slow."""
+    """Return whether these response times, each lasting `step_s`, take the CUSUM to its threshold."""
     memory = ServiceMemory()
     for time_ms in filter(None, times_ms):
         sample = Sample(1.0, step_s, step_s, time_ms, 0.0)
