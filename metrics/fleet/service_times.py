@@ -1,7 +1,7 @@
 """Measures how long the users of each service wait for an answer.
 
 The time is the mean of all timed requests, so it includes those at a single slow server, and the wait in the balancer's
-queue. It decides nothing, and is only computed for a screen or a message.
+queue. Screens and messages show it, and `state/problems/harm.py` uses it to rate how much slowness harms users.
 
 Source: docs/account.md.
 """
