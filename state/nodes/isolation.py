@@ -1,5 +1,9 @@
 """Defines the policy for isolations, and counts the figures that its limits apply to.
 
+An isolation drains a node or lowers its weight. Budgets cap the share of drained nodes, and a token bucket limits the
+rate of isolations. A node stays out for a linear back-off with jitter, which grows with its *offences* (recent
+isolations).
+
 The guards in `guards.py` check the state *after* an isolation. Unknown, stale or missing evidence is filtered out
 before: see `bad_nodes.py`.
 
@@ -38,11 +42,12 @@ ROUNDING = 1e-9  # tolerance, so that a third of six nodes is two
 SLOW_HARM = 0.1  # harm of a slow request, relative to a failed one
 KNOWN_MIN = 0.5  # share of the serving nodes that must report their load
 TICK_MAX_S = 15.0  # longest tick for which rules count ticks; with longer ticks fewer are enough
-RENEW_BEFORE_S = 120.0  # a trial forbids renewals for some 70 s, and no isolation may expire meanwhile
-LAG_TICKS = 3  # by which the evidence may lag behind the balancer's state
-TICKS_MIN = 3  # fewest ticks that such a rule needs, however long they are
-STEADY_BACKOFFS = 10  # multiple of the shortest back-off at which that of a server stops growing for some hours
-TRIES_PER_BACKOFF = 5  # after these hours, it grows by the shortest back-off with every so many isolations
+# An isolation is renewed this long before it expires, since a trial forbids renewals for some 70 s.
+RENEW_BEFORE_S = 120.0
+LAG_TICKS = 3  # ticks by which the measurements may lag behind the balancer's state
+TICKS_MIN = 3  # fewest ticks that a rule waits for, however long a tick is
+STEADY_BACKOFFS = 10  # plateau of the back-off, as a multiple of `backoff_base_s`
+TRIES_PER_BACKOFF = 5  # after the plateau, this many isolations add one base to the back-off
 
 
 class Mode(StrEnum):
@@ -84,7 +89,7 @@ class IsolationPolicy(IsolationDefaults):
 
     @property
     def if_weights_fail(self) -> IsolationPolicy:
-        """The limits for a node that keeps its users at any weight. One of two has no other way to lose them."""
+        """The limits for a node that keeps its users at any weight: one of two nodes may then be drained."""
         return replace(self, quorum=1, fraction_max=0.5, cluster_fraction_max=0.5) if self.may_leave_one else self
 
     def rate(self, nodes: int) -> tuple[float, float]:
@@ -119,7 +124,7 @@ class IsolationPolicy(IsolationDefaults):
         return min(self.backoff_max_s, wait_s * (1 + self.backoff_jitter * random_share))
 
     def time_limit_s(self, backoff_s: float, tick_s: float) -> float:
-        """The time limit of an isolation. A longer back-off takes renewals, which end if the controller dies.
+        """The time after which an isolation expires unless it is renewed, so that it ends if the controller dies.
 
         A very short `ttl_s` is raised, or a renewal would be due all the time. So is one that ends within a few ticks.
         """

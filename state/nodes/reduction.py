@@ -1,4 +1,4 @@
-"""Decides how few requests a bad node keeps where a limit forbids its drain, and when it gets all of them again.
+"""Plans the lower weight of a bad node where a limit forbids its drain, and decides when the weight is restored.
 
 A reduction is an isolation that keeps a share of the requests: it is journaled, verified, renewed and judged like a
 drain. Unlike a drained node, a reduced one shows whether it has recovered. It is judged by its own requests here,
@@ -7,6 +7,10 @@ because they are too few for the detector.
 The nodes with their full weight do most of the work, so the healthy ones among them must be at least as many as the
 reduced and the other bad ones. Otherwise all share equally again. A slow answer is better than none, so
 nodes that are only slow count as healthy for a node that fails.
+
+The rules are heuristics: they compare shares of bad requests with fixed fractions of the node's share at its reduction.
+A binomial likelihood-ratio test (`chance.py`) rules out chance. Signals are counted in windows of several lengths:
+index 0 is the shortest, -1 the longest, and None the *middle* one.
 
 Source: docs/isolation.md.
 """
@@ -29,16 +33,13 @@ from state.nodes.evidence.chance import LIKELY_NATS_MIN, beyond_chance
 from state.nodes.evidence.evidence import Evidence
 from state.nodes.isolation import LAG_TICKS, BudgetState, IsolationPolicy
 
-SHARE_MAX = 0.5  # of its requests; a node that would have to keep more is left as it is
-REQUESTS_MIN = 5.0  # that show a node's health: it keeps so many in the middle window
-UNCHANGED_SHARE_MIN = (
-    0.8  # of its part of the requests; a reduced node that still gets more has a weight without effect
-)
-LOAD_MARGIN = 0.05  # below the limit of the load, so that a small rise does not end the reduction
-# Shares of bad requests, as parts of the share for which a node was reduced.
-BAD_TOO = 1 / 2  # from which another node is bad as well
-CLEARLY_BETTER = 1 / 3  # up to which the others may take its requests
-RECOVERED_EXCESS_MAX = 1 / 4  # by which it may still exceed the others
+SHARE_MAX = 0.5  # largest share of its requests that a reduced node keeps; if it needs more, it is not reduced
+REQUESTS_MIN = 5.0  # requests that a node must keep in the middle window, so that its health can be judged
+UNCHANGED_SHARE_MIN = 0.8  # a reduction had no effect if the node keeps this fraction of its part of the requests
+LOAD_MARGIN = 0.05  # headroom below `load_max`, so that a small rise does not end the reduction
+BAD_TOO = 1 / 2  # fraction of the fault's share of bad requests from which another node is bad as well
+CLEARLY_BETTER = 1 / 3  # fraction of that share below which the peers may take the node's requests
+RECOVERED_EXCESS_MAX = 1 / 4  # fraction of that share by which a recovered node may still exceed its peers
 
 
 class Fault(NamedTuple):
@@ -165,6 +166,7 @@ class ReductionWatch:
         return part >= UNCHANGED_SHARE_MIN * before.group_part
 
     def _others_problem(self, draft: Draft, part: ServicePart, node: NodeId) -> ReturnCause | None:
+        """Why the other nodes cannot carry a reduction: too few are healthy, or they are too busy; else None."""
         view = part.view
         record = draft.state.nodes[node]
         in_service = part.of(view.active)
@@ -274,7 +276,7 @@ def bad_too(view: NodeView, fault: Fault) -> Bools:
 
 
 def _only_slow(draft: Draft, view: NodeView, fault: Fault) -> Bools:
-    """bool[N], the reduced and the blocked nodes whose requests do not fail, if those with this fault do."""
+    """bool[N], the reduced and blocked nodes that are only slow; all False unless `fault` is one of errors."""
     errors = [counts.name for counts in view.findings.counts.requests if counts.kpi == ERROR_RATIO]
     if fault.signal not in errors:
         return np.zeros_like(view.active)
@@ -315,7 +317,7 @@ def recovery(view: NodeView, nodes: Bools, peers: Bools, fault: Fault) -> Recove
 
 
 def window_s(view: NodeView, fault: Fault) -> float:
-    """The window by which a recovery is judged; until it has passed, it has good requests from before the fault."""
+    """The length of the longest window of the fault's signal, by which a recovery is judged; 0 for a gauge."""
     counts = _counts(view, fault.signal)
     return 0.0 if counts is None else counts.windows_s[-1]
 
@@ -337,7 +339,10 @@ def _is_large(record: NodeRecord) -> bool:
 
 
 def _share_for_load(policy: IsolationPolicy, budget: BudgetState, view: NodeView, index: int) -> float:
-    """The share of its requests that a node must keep so that the others are not too busy; 1 if that is unknown."""
+    """The share of its requests that a node must keep so that the others are not too busy.
+
+    It is 0 without a load limit or a load gauge, and 1 if too few nodes report their load.
+    """
     load = view.findings.load()
     if policy.load_max is None or load is None:
         return 0.0

@@ -1,4 +1,8 @@
-"""Decides when the lasting slowness of a service becomes its new normal: only when a person says so."""
+"""Decides when the lasting slowness of a service becomes its new normal: only when a person says so.
+
+`metrics/` detects the slowdown of a whole service. This module journals an operator's acceptance, and hides the
+slowdowns that began before it.
+"""
 
 from metrics.figures import Slowdown
 from metrics.observation import ServiceId

@@ -1,7 +1,8 @@
-"""Makes the status of servers and services from the governor's latest decision.
+"""Builds the status of servers and services from the journal's state and the latest tick.
 
-The refusals are those of the latest tick. Where a server was no candidate in it, or a command has come since, the table
-of guards is asked. Healthy servers are only passed over in arrays.
+A *refusal* says which guard forbids an action on a server. The refusals of the latest tick are cached. The guards are
+evaluated again, without side effects, if a server was no candidate in that tick or a command has come since. Array
+masks filter out the healthy servers, so these get no status object.
 """
 
 from collections.abc import Callable, Collection, Mapping
@@ -227,6 +228,7 @@ class StatusKeeper:
         return _with_record(status, draft.state) if server in draft.state.nodes else status
 
     def _refusal_to_isolate(self, server: NodeId, foresee: Foresight) -> Refusal | None:
+        """The cached refusal while it is up to date, or else the one that the guards give now."""
         previous = self._of_isolations.get(server)
         if previous is not None and not self._is_outdated:
             return previous
@@ -304,6 +306,7 @@ class StatusKeeper:
         return statuses
 
     def _since_s(self, service: ServiceId, state: ServiceState, now_s: float) -> float | None:
+        """When the service entered this problem state; None if it is healthy."""
         if state is ServiceState.HEALTHY:
             return None
         previous = self._problems.get(service)
@@ -429,6 +432,7 @@ def _open_repair(state: DurableState, server: NodeId) -> RepairRecord | None:
 
 
 def _moved_errors(state: DurableState, server: NodeId) -> tuple[NodeId, NodeId] | None:
+    """The servers from and to which a client's errors have moved, if this server is one of them."""
     for target, ineffective in state.spared.items():
         if ineffective.moved_from is not None and server in (target, ineffective.moved_from):
             return ineffective.moved_from, target

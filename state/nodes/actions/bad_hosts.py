@@ -1,5 +1,9 @@
 """Finds the Kubernetes nodes whose pods are bad, and decides on their cordons. Here they are called hosts.
 
+The rule is a heuristic. A host is bad if it has at least `SERVERS_MIN` bad pods and no healthy pod of their services,
+while most pods of these services elsewhere are healthy. A healthy pod must share a revision with a bad one, which rules
+out a bad release.
+
 Replacements avoid a bad host in any case. A cordon also keeps the pods of other workloads away, so it needs a
 permission, and by default an approval. The balancer gets the wanted `Placement` at every tick, and reports each cordon.
 
@@ -22,7 +26,7 @@ from state.nodes.actions import zones
 from state.nodes.evidence.evidence import Evidence
 from state.nodes.isolation import IsolationPolicy, Mode, ServicePolicies, lasting_ticks
 
-REMEMBERED_S = 900.0  # for which a replaced server counts against its host, since its replacement may start slowly
+REMEMBERED_S = 900.0  # how long a replaced server counts against its host, since its replacement may start slowly
 
 
 class ReplacedServer(NamedTuple):
@@ -124,7 +128,7 @@ class BadHosts:
             )
 
     def _is_cause(self, host: str, servers: Sequence[NodeId]) -> bool:
-        """Whether the services of these bad servers have no healthy one on the host, and mostly such elsewhere."""
+        """Whether the host explains these bad servers, by the rule in the module docstring."""
         if len(servers) < SERVERS_MIN:
             return False
         if set(map(self._revision_of, self._bad_servers[host])).isdisjoint(

@@ -1,7 +1,8 @@
 """Starts the isolations and readmissions that the guards have allowed.
 
 Nothing here talks to a balancer. An *intent* event and its action are added to the tick's draft. The loop writes the
-event to the journal before it carries out the action, so a restarted controller knows what may have been done.
+event to the journal before it carries out the action (write-ahead logging), so a restarted controller knows what may
+have been done.
 """
 
 import math

@@ -1,5 +1,8 @@
 """Records the changes of a server's stage that the plant shows while no action on that server is in flight.
 
+This is reconciliation: each server's stage in the journal (drained, reduced, in maintenance and so on) is compared with
+what the *plant*, the balancer or cluster, reports. A difference is journaled as an event.
+
 A server that others have drained stays under their control until they readmit it. The isolation of a server that is
 missing from the plant ends with its time limit, because it may only be restarting.
 """
@@ -28,6 +31,7 @@ def record_changes(draft: Draft, view: NodeView) -> list[NodeId]:
 
 
 def _follow_held(draft: Draft, view: NodeView, node: NodeId) -> None:
+    """Record that a server that others had drained has gone, or that they have released it."""
     index = view.topology.index.get(node)
     if index is None:
         if node not in draft.state.nodes:  # else `readmission.py` keeps its offences for a while
@@ -53,6 +57,7 @@ def _follow_replacement(draft: Draft, view: NodeView, node: NodeId) -> bool:
 
 
 def _follow_isolated(draft: Draft, view: NodeView, node: NodeId, record: NodeRecord) -> None:
+    """Record that an isolated server was reweighted, readmitted or taken over, or changed its maintenance."""
     stage = draft.state.stage_of(node)
     admitted = view.is_admitted(node)
     if node in view.servers.reweighted:

@@ -1,4 +1,4 @@
-"""Decides how an isolation counts against its server.
+"""Counts a server's offences and relapses, which lengthen its back-off, and detects flapping.
 
 A fault is one *offence*, however often IACE tries the server during that incident. A failed probation is a *relapse*.
 Both keep the server out for longer. A drain that others have removed, as by rewriting a file, is simply made again.

@@ -1,8 +1,11 @@
 """Lowers the weight of a node for some seconds at the first clear sign of a fault, before that is proven.
 
-A precaution needs less evidence than an isolation, because it costs little: the others have room, and the plant ends it
-by itself at its time limit. It is no isolation. The node is judged as before, and keeps enough requests for the proof.
-If that follows, the isolation takes the place of the precaution.
+The rule is a heuristic: exactly one node of the service is suspect, `metrics/` reports an early sign for it, and the
+guards would allow its drain. A false alarm starts a cool-down of `PAUSE_S`.
+
+A precaution needs less evidence than an isolation, because it costs little: the others have room, and it expires by
+itself at its time limit. It does not count as an isolation. The node is judged as before, and keeps enough requests for
+the proof. If that follows, the isolation takes the place of the precaution.
 
 A slow node whose queue may be chance gets a precaution too, as a test: an unlucky node catches up, and a bad one stays
 slow. See `Workload.untested_s`.
@@ -26,10 +29,10 @@ from state.nodes.guards.guards import Guard
 from state.nodes.isolation import LAG_TICKS, ROUNDING
 from state.nodes.reduction import SHARE_MAX, Reduction, worst_fault
 
-PRECAUTION_S = 12.0
-KEPT_PER_S = 2.0  # requests that a node keeps at least, so that the proof can follow within that time
-RETEST_S = 120.0  # after which the queue of a node may be tested again
-PAUSE_S = 600.0  # for which a service gets no further precaution after one that no isolation has followed
+PRECAUTION_S = 12.0  # duration of a precaution; a test of a queue may last longer
+KEPT_PER_S = 2.0  # requests a second that a node keeps at least, so that the proof can follow in time
+RETEST_S = 120.0  # shortest time between two tests of a node's queue
+PAUSE_S = 600.0  # cool-down of a service after a precaution that no isolation has followed
 
 
 class Precautions:
@@ -54,7 +57,7 @@ class Precautions:
         drain = Candidate(situation, suspects[0], Origin.DETECTOR)
         if drain.server in draft.state.wells:  # its fault is confirmed, so the rule for capacity has chosen its share
             return
-        # `_share` asks more of the capacity than its guard does.
+        # The guard `capacity` is skipped, because `_share` makes a stricter check.
         if drain.server not in signs or guards.forbid(drain, ignoring={Guard.CAPACITY}):
             return
         if (share := _share(drain)) is not None:

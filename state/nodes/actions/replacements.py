@@ -1,11 +1,11 @@
-"""Decides on servers that their platform replaces, such as the pods of a Deployment.
+"""Decides whether a bad pod, or another server that its platform replaces, leaves before or after its replacement.
 
 Such a server is deleted, so its isolation cannot be undone. It leaves at once only if the limits allow a drain and its
 peers clearly have the capacity. Otherwise its replacement comes first, which withholds nothing from the service.
 If that is impossible, the server leaves first after all, unless it is `needed`.
 
-A deleted server stays a node until its back-off is over. Its requests thus stay in the account, and its isolation is
-judged like any other.
+A deleted server stays a node until its back-off is over. Its requests thus still count for its service, and its
+isolation is judged like any other.
 """
 
 from dataclasses import replace
@@ -24,12 +24,12 @@ REPLACED = "another server has replaced it"
 
 
 def in_safe_order(drain: Candidate) -> Candidate:
-    """The drain, after a replacement if there can be one and the service may need the server until then."""
+    """Set `replaces_first` on the drain of a replaceable server if its service may need it meanwhile."""
     if not drain.is_replaceable:
         return drain
     shortages = {refusal.guard for refusal in guards.refusals(drain)} & guards.SHORTAGE_GUARDS
-    is_promised = guards.Guard.QUORUM in shortages and drain.policy.quorum > IsolationPolicy().quorum
-    lacks_room = is_promised or not _have_room(drain)
+    breaks_raised_quorum = guards.Guard.QUORUM in shortages and drain.policy.quorum > IsolationPolicy().quorum
+    lacks_room = breaks_raised_quorum or not _have_room(drain)
     return replace(drain, replaces_first=bool(shortages) or lacks_room, lacks_room=lacks_room)
 
 

@@ -1,4 +1,4 @@
-"""Moves the users who stay with a bad server, or says why they stay.
+"""Moves the sticky sessions of a bad server to its peers, or records why they stay.
 
 A lower weight keeps only new users away, and so does a drain at HAProxy. The others move if three things hold:
 `session_price.py` finds that they gain, `own_faults.py` has proven that the fault is the server's, and the peers have
@@ -30,7 +30,7 @@ from state.nodes.guards.candidate import Candidate, Origin, Situation
 from state.nodes.guards.guards import Guard
 from state.nodes.reduction import RECOVERED_EXCESS_MAX, Recovery
 
-RETRY_S = 30.0  # after an attempt without effect
+RETRY_S = 30.0  # wait before another attempt to move a server's sessions
 WITH_SESSIONS = "its sessions had stayed with it, and can move now"
 
 
@@ -187,7 +187,7 @@ def _can_close(drain: Candidate) -> bool:
 
 
 def _ignore_weight(drain: Candidate, record: NodeRecord, peers: Bools) -> bool:
-    """Whether a reduced server has got more requests than its weight explains, beyond chance."""
+    """Whether a reduced server gets more requests than its weight explains (binomial likelihood-ratio test)."""
     findings = drain.view.findings
     share = record.weight_share or 0.0
     if (before := record.baseline) and before.peers and before.peers.rate:  # its configured weight may be higher

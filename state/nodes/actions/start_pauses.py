@@ -1,4 +1,8 @@
-"""Ends the pause of a service that had very different servers at the daemon's start, once they are alike."""
+"""Ends the pause of a service that had very different servers at the daemon's start, once they are alike.
+
+At its start, the daemon checks the recent metrics, and pauses a service if its servers differ too much to be compared.
+The pause ends once all active servers, or all but one, have not looked bad for `ALIKE_S`.
+"""
 
 import numpy as np
 
@@ -7,7 +11,7 @@ from state.journal.records import POLICY
 from state.machine import event_fields as ev
 from state.nodes.evidence.evidence import Evidence
 
-CHECKER = "check of the past"  # who pauses services that cannot be governed
+CHECKER = "check of the past"  # the actor that the journal names for such a pause
 ALIKE_S = 900.0  # that check counts a server as different if it looks bad in every quarter of an hour
 
 

@@ -1,4 +1,4 @@
-"""Verifies actions on nodes by reading their effect back from the plant.
+"""Verifies actions on nodes by reading their effect back from the plant (the balancer or cluster).
 
 A reply does not prove an effect: only an observation received after the reply completes an action, and an unknown
 result stays unknown until then. After a refusal the observation shows whether the node still exists. An effect that

@@ -1,8 +1,9 @@
 """Moves the requests of a bad zone to the other zones of its service, and back after its recovery.
 
-A zone is a group of a fleet. If it is bad as a whole, none of its nodes stands out, and the budgets forbid draining all
-of them. One decision starts a shift, which then reduces the nodes a quarter at a time. Between two steps the other
-zones show for a whole window that they can take the requests. Each node is an ordinary reduction, see `reduction.py`.
+A zone is a group of peer servers, such as an availability zone. If it is bad as a whole, none of its nodes stands out,
+and the budgets forbid draining all of them. One decision starts a shift, which then lowers the weights of a quarter of
+its nodes at a time. Between two steps the other zones show for a whole window that they can take the requests. Each
+node is an ordinary reduction, see `reduction.py`.
 
 Source: docs/isolation.md.
 """
@@ -24,8 +25,8 @@ from state.nodes.guards.bound_requests import Allowed, permission_for
 from state.nodes.isolation import BudgetState, IsolationPolicy, Mode
 from state.nodes.reduction import Reduction
 
-STEPS = 4
-LEFT_ALONE_S = 3600.0  # after an operator has changed weights or ended a shift, or if a shift did harm
+STEPS = 4  # number of steps in which the nodes of a zone are reduced
+LEFT_ALONE_S = 3600.0  # exemption after an operator has changed weights or ended a shift, or after a shift did harm
 
 
 @dataclass(frozen=True, slots=True)

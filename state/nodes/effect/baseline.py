@@ -1,4 +1,9 @@
-"""Measures the baseline of an isolation, which is journaled with its first step."""
+"""Measures the baseline of an isolation, which is journaled with its first step.
+
+The baseline is the "before" of the before-and-after comparison in `verdict.py`. It is a snapshot of the load of the
+server and of a median peer. Its *symptom* adds the bad requests by the signal that led to the isolation. An *account*
+counts the good and failed requests of a service or server in a window.
+"""
 
 import statistics
 
@@ -12,7 +17,7 @@ from state.nodes.effect.measured import healthy_share, mean_wait_s, rejected, un
 from state.nodes.evidence.evidence import Evidence
 from state.nodes.evidence.workload import Work, noticed_share
 
-PEERS_LISTED = 16  # so that the event stays small in a large service
+PEERS_LISTED = 16  # most peers with rates of their own in a symptom, so that the event stays small in a large service
 
 
 def measure_baseline(part: ServicePart, index: int, evidence: Evidence, now_s: float) -> Baseline:
@@ -65,6 +70,7 @@ def measure_symptom(part: ServicePart, index: int, signal: str, clean_below: flo
     is_other = part.of(view.active & ~view.among([view.topology.nodes[index]]))
     group = is_other & view.group_of(index)
     typical = np.median(rates[:, group], axis=1) if group.any() else np.zeros(len(rates))
+    # List the peers that differ most from the median, in Poisson standard deviations. The median stands for the others.
     deviations = (np.abs(rates.T - typical) / np.sqrt(typical + 1.0)).sum(axis=1)
     listed = np.flatnonzero(is_other)[np.argsort(-deviations[is_other], kind="stable")[:PEERS_LISTED]].tolist()
     return Symptom(
@@ -84,6 +90,7 @@ def measure_symptom(part: ServicePart, index: int, signal: str, clean_below: flo
 
 
 def _users(part: ServicePart, index: int, is_other: Bools, failure_rate: float) -> Users | None:
+    """What the users of the service get before the isolation; None if no source counts that."""
     account = part.view.findings.account(part.index)
     at_server = part.view.findings.server_account(index)
     if account is None or at_server is None:

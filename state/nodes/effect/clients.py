@@ -3,6 +3,9 @@
 If the balancer sends all requests of a client to one server, a broken client makes that server look bad. An isolation
 does not end these requests. They move to a peer, or they stay while other users leave. In both places they come on top
 of the usual good answers, whereas the failures of a faulty server take their place.
+
+The rules are heuristics that compare request rates before and after the isolation with fixed ratios. `have_stayed` also
+uses the likelihood-ratio tests of `added_errors.py` and `chance.py`.
 """
 
 from metrics.figures import FAILURES_MIN, Account
@@ -11,9 +14,9 @@ from state.nodes.effect.measured import EFFECT_SHARE_MIN, UNCHANGED_SHARE_MIN, N
 from state.nodes.evidence.added_errors import Answers
 from state.nodes.evidence.chance import CHANGE_NATS_MIN, LIKELY_NATS_MIN, beyond_chance
 
-MOVED_RATIO = (0.5, 2.0)  # bad requests a second after they have moved, relative to those before
-PRESENT_SHARE = 0.7  # of the time since the drain, in which errors that have moved were at their new node
-MANY_FAILURES = 2.0 * FAILURES_MIN  # in a window; fewer do not show where failures are
+MOVED_RATIO = (0.5, 2.0)  # range of a peer's added bad requests that counts as a move, relative to the server's
+PRESENT_SHARE = 0.7  # share of the time since the drain for which the peer must have had these errors
+MANY_FAILURES = 2.0 * FAILURES_MIN  # fewest failures in a window that show where failures occur
 
 
 def have_moved(before: Symptom, peer: NewBadPeer) -> bool:

@@ -1,7 +1,12 @@
 """Finds the answers that users have lost to an isolation, within seconds of it.
 
 A server may hold what no other one has: a chat room, a document, a file. Its peers then answer the requests that have
-moved with 404 or an error. That needs no queue, and no peer need differ from the others, so only the account shows it.
+moved with 404 or an error. That needs no queue, and no peer need differ from the others, so only the *account* shows
+it: the totals of what the users of the service got.
+
+The share of lost requests before and after the isolation is compared by a G-test (`chance.py`). A Poisson likelihood
+ratio (`added_errors.py`) then checks that the losses have replaced good answers. Evidence is in *nats*, the natural
+logarithm of a likelihood ratio.
 
 Source: docs/account.md.
 """
@@ -18,10 +23,11 @@ from state.journal.baseline_records import Baseline, Share, Users
 from state.nodes.evidence.added_errors import Answers
 from state.nodes.evidence.chance import shares_differ
 
-MORE_TIMES = 1.25  # the lost requests before, from which users are worse off
-DOUBT_NATS = 1.0  # the evidence for another cause of lost requests, from which they are not held against an isolation
-FAILED_TOO = 0.25  # part of the server's failures from which a peer had a fault as well
-LASTING_SHARE_MIN = 0.5  # part of a window's share that the shortest one must have too, so that a past burst is no harm
+MORE_TIMES = 1.25  # factor by which the share of lost requests must grow to count as harm
+DOUBT_NATS = 1.0  # evidence for another cause from which lost requests are not blamed on the isolation
+FAILED_TOO = 0.25  # fraction of the server's failures from which a peer counts as faulty before the isolation
+# Fraction of a window's lost share that the shortest window must show, to rule out a past burst.
+LASTING_SHARE_MIN = 0.5
 
 
 class Losses(NamedTuple):

@@ -1,4 +1,9 @@
-"""Measures a service during an isolation, as the plain figures that `verdict.py` compares with the baseline."""
+"""Measures a service during an isolation, as the plain figures that `verdict.py` compares with the baseline.
+
+The figures are sums and shares of requests over sliding windows; the mean wait follows from Little's law. A *signal*
+defines which requests are bad, such as errors or slow answers. An *account* counts the good and failed requests of a
+service or server in a window. The *baseline* is the snapshot from before the isolation.
+"""
 
 import math
 from collections.abc import Sequence
@@ -13,13 +18,11 @@ from state.governor_inputs import NodeView, ServicePart
 from state.journal.baseline_records import Share, Symptom
 from state.nodes.effect.losses import Losses
 
-EFFECT_SHARE_MIN = 0.5  # part of an expected change that counts as that change
-UNCHANGED_SHARE_MIN = (
-    0.7  # of a server's requests or failures a second; if it still has more, its isolation has left them there
-)
+EFFECT_SHARE_MIN = 0.5  # fraction of an expected change that must be observed for it to count
+UNCHANGED_SHARE_MIN = 0.7  # a server's requests or failures count as unchanged if this fraction of their rate remains
 EFFECT_WINDOWS = 3  # number of windows after an action or a return in which a change is taken for its effect
 GROWTH_MIN = 1.2  # growth of a node's requests, relative to healthy nodes, that shows that it has taken over requests
-DEVIATIONS_MIN = 4.0  # the same in standard deviations, so that a few requests prove nothing
+DEVIATIONS_MIN = 4.0  # Poisson standard deviations that this growth must reach, so that a few requests prove nothing
 
 
 class NewBadPeer(NamedTuple):

@@ -1,7 +1,9 @@
 """Decides for how long a bad server is spared after an isolation that did not help.
 
-Such servers return one at a time, because the first return shows whether the verdict was right. They are not isolated
-for the same problem again until one turns out to be the cause, the cause has gone, or the longest back-off is over.
+A *spared* server stays in service although it looks bad. Such servers return one at a time, because the first return
+shows whether the verdict was right. They are not isolated for the same problem again until one turns out to be the
+cause, the cause has gone, or a time limit has passed. The rules are heuristics on request rates; a binomial test
+(`chance.py`) rules out chance.
 
 Two servers may fail in the same way within seconds, which looks like a client that has moved. If both are bad after the
 first has returned, both are isolated. If only the second is, it is isolated once: a client's errors then move again.
@@ -26,8 +28,8 @@ from state.nodes.evidence.chance import LIKELY_NATS_MIN, beyond_chance
 from state.nodes.evidence.evidence import Evidence
 from state.nodes.isolation import LAG_TICKS, IsolationPolicy
 
-BOTH_MORE = 1.5  # bad requests of two nodes that both fail, relative to the errors that seemed to move
-MOVES_MAX = 2  # after so many, no node of the group is isolated for these errors
+BOTH_MORE = 1.5  # two nodes both fail if their bad requests add up to this multiple of those that seemed to move
+MOVES_MAX = 2  # moves of the same errors after which no node of the group is isolated for them
 
 
 class SparedServers:
@@ -66,6 +68,7 @@ class SparedServers:
                 del self._before_fault[node]
 
     def _expired(self, draft: Draft, part: ServicePart, forgive_s: float) -> Iterator[tuple[NodeId, str]]:
+        """The servers whose time limit has passed, or whose service has been well for `forgive_s`; with reasons."""
         totals = part.view.findings.totals(part.index)
         for node, spared in part.spared(draft.state).items():
             total = totals.get(spared.signals[0])
@@ -156,6 +159,7 @@ def is_cause(share_out: float, total: Share, share_without: float) -> bool:
 
 
 def _has_brought_back(part: ServicePart, node: NodeId, spared: IneffectiveIsolation) -> bool:
+    """Whether the service's bad requests have come back with this server; see `is_cause`."""
     index = part.view.topology.index.get(node)
     total = part.view.findings.totals(part.index).get(spared.signals[0])
     if total is None or index is None:

@@ -1,5 +1,9 @@
 """Judges whether an isolation has helped users, by comparing the present with the baseline from before it.
 
+This is a before-and-after comparison by an ordered list of rules: see `judge`. The rules combine fixed minimum effect
+sizes with the binomial likelihood-ratio test and the G-test of `chance.py`. Failures and waits are weighed in seconds:
+a failed request costs its user `PATIENCE_S`. An *account* counts the good and failed requests in a window.
+
 All functions are pure. In each of them, `before` is the symptom that led to the isolation, and `now` the measurements.
 
 A verdict names the time that its share before covers. If IACE acts sooner than that, the window includes time before
@@ -30,7 +34,7 @@ from state.nodes.effect.measured import (
 from state.nodes.evidence.chance import CHANGE_NATS_MIN, LIKELY_NATS_MIN, beyond_chance, shares_differ
 from state.nodes.evidence.workload import IDLE_MAX
 
-# A spread of bad requests shows only if the isolated nodes had this part of them. The others vary by less in minutes.
+# Fraction of the bad requests that the isolated nodes must have had, for a spread to stand out from usual variation.
 ISOLATED_PART_MIN = 1 / 3
 GAIN_NATS_MIN = 2.0  # evidence that failures have become fewer: two standard deviations
 GAIN_DEVIATIONS = 2.0  # a gain in time must exceed this many standard deviations of the mean wait in a window
@@ -375,6 +379,6 @@ def _verdict_by_losses(before: Symptom, users: Users, lost_share: float, useful_
 
 
 def _verdict_by_account(effect: Effect, users: Users, now: Measured, facts: ev.VerdictFigures) -> Verdict:
-    """Build a verdict that compares the present share with that of the requests that users had not been served."""
+    """Build a verdict that compares the present share with the earlier share of failed or overdue requests."""
     share = now.total.share
     return Verdict(effect, users.unserved.share, share, EFFECT_SHARE_MIN * share, facts=facts, window_s=users.window_s)

@@ -1,6 +1,10 @@
-"""Asks for the verdict on each isolation of a service, and journals it.
+"""Measures each open isolation of a service, lets `verdict.py` judge whether it has helped, and journals that.
 
-Only fleets count the requests of all nodes together; for other plants this module does nothing.
+`figures` takes the *baseline*, a snapshot before the isolation. `advance` compares later ticks with it. A service has
+*settled* once the same servers have served for a whole window. A server whose isolation did not help is *spared*: see
+`spared.py`.
+
+Only servers behind balancers are judged here; `cluster_effect/` judges the nodes of a QECS cluster.
 """
 
 from dataclasses import asdict, replace
@@ -38,7 +42,7 @@ class EffectWatch:
         self._service = service
         self._evidence = evidence
         self._spared = SparedServers(service, evidence)
-        self._settling_s = 0.0  # for how long the same nodes must have served
+        self._settling_s = 0.0  # time until a service has settled
         self._started_s: float | None = None  # the windows may have no requests from before this time
 
     def advance(self, draft: Draft, part: ServicePart) -> None:

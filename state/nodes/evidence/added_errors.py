@@ -4,8 +4,10 @@ A faulty server fails requests that it would otherwise have answered, so it give
 that stays with one server only adds requests, and the server still gives its usual part of the good answers. Isolating
 that server cannot give users one more good answer, and costs the capacity of a healthy server.
 
-A sequential test compares the two explanations from the moment that the server looks bad. Users who repeat each failed
-request make a fault look like a client, so the test can only delay an isolation.
+A sequential likelihood-ratio test compares the two explanations from the moment that the server looks bad. It treats
+the good answers as a Poisson count, with the usual mean or with a mean that the errors have lowered. The log-likelihood
+ratio, in *nats*, must reach a threshold that falls linearly with time. Users who repeat each failed request make a
+fault look like a client, so the test can only delay an isolation.
 
 Source: docs/detection.md.
 """
@@ -19,13 +21,13 @@ from metrics.observation import Bools, NodeId
 from state.governor_inputs import NodeView
 from state.nodes.evidence.workload import MEMORY_MAX_S, Work, Workload
 
-REPLACED_SHARE = 0.8  # of a faulty server's errors, which cost a good answer; the others are second tries
+REPLACED_SHARE = 0.8  # share of a faulty server's errors that cost a good answer; the others are retries
 # The evidence for a fault that is required at first, and after `DECISION_S`. A few errors among many requests give no
 # evidence either way, and must not keep a faulty server in service.
 NATS_REQUIRED = (3.0, -1.5)
-DECISION_S = 45.0
+DECISION_S = 45.0  # time in which the required evidence falls from its first value to its last
 PROOF_NATS = 6.0  # the evidence from which a fault is certain: 1 in 400
-KEPT_SHARE_MIN = 0.05  # of its good answers, which even a faulty server is expected to give
+KEPT_SHARE_MIN = 0.05  # share of its usual good answers that even a faulty server is expected to give
 
 
 @dataclass(slots=True)
@@ -49,7 +51,7 @@ class Answers:
 
     @property
     def nats_for_fault(self) -> float:
-        """The evidence that the errors have replaced good answers; negative if they seem to be added."""
+        """Poisson log-likelihood ratio that the errors have replaced good answers; negative if they seem added."""
         if not self.expected:
             return 0.0
         if_faulty = max(self.expected - REPLACED_SHARE * self.errors, KEPT_SHARE_MIN * self.expected)

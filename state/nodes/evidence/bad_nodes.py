@@ -1,7 +1,8 @@
 """Confirms that a node or cluster is bad once it has been clearly worse than its peers for several ticks in a row.
 
-This module only counts ticks. `metrics/` has already scored each node, and `node_governance.py` decides what to do
-about a confirmed one. Behind a load balancer, a node is a server and a cluster is a group of peers.
+This module only debounces: it counts consecutive ticks above a threshold. `metrics/` has already given each node its
+outlier score, the *gravity*, and `node_governance.py` decides what to do about a confirmed one. Behind a load balancer,
+a node is a server and a cluster is a group of peers.
 
 A tick does not count if the measurements themselves are in doubt. That happens in a *storm*, when most nodes look bad
 at the same time. The counters are kept in memory only, so every node must be confirmed again after a restart or
@@ -36,8 +37,8 @@ DRIFT_SPREAD = 1.15
 # One bad node can raise the gravity of its healthy peers up to this multiple of the critical gravity.
 PULLED_MAX = 2.0
 DRIFT_TICKS = 60  # how long a drift is remembered, because isolating the worst nodes narrows the spread for a while
-DRIFTING_CONFIRM_TICKS = 90  # a trial begins within some 30 ticks of a drift, and takes 50
-LASTING_DRIFT_TICKS = 20  # a new bad node can look like a drift for a shorter time
+DRIFTING_CONFIRM_TICKS = 90  # ticks to confirm a drifting node: a trial begins within some 30 ticks, and takes 50
+LASTING_DRIFT_TICKS = 20  # ticks from which a drift counts as lasting; a new bad node can look like one for less
 BACK_IN_STEP_SHARE = 0.5  # below this share of the critical gravity, a drift has left no trace on a node
 
 

@@ -4,6 +4,9 @@ For minutes afterwards, their usual work and its variation look like those of a 
 far better while they get as many requests were not short of capacity. A busy service has quiet moments too, so the calm
 must last for many response times.
 
+The rule is a heuristic that counts a run of ticks. A tick is *calm* if most serving nodes of the group are far better
+than their moving average; `workload.py` decides that, and restarts the average after a long enough run.
+
 Source: docs/capacity.md.
 """
 
@@ -17,9 +20,8 @@ from metrics.observation import Bools, Floats, NodeId
 from state.nodes.evidence.queueing import are_more
 from state.nodes.isolation import TICKS_MIN
 
-# For which a calm period must last, in seconds and in response times.
-CALM_S = 15.0
-CALM_DURATIONS = 100.0
+CALM_S = 15.0  # shortest calm period
+CALM_DURATIONS = 100.0  # shortest calm period, as a multiple of the group's median response time
 
 
 class CalmPeriods:
@@ -42,7 +44,8 @@ class CalmPeriods:
 
     def add(self, work: Floats, is_better: Bools, is_serving: Bools, group_of: NDArray[np.int32]) -> None:
         """Take in the work of a tick; only the nodes that are serving count."""
-        better, serving = (np.bincount(group_of, nodes)[group_of] for nodes in (is_better & is_serving, is_serving))
+        better = np.bincount(group_of, is_better & is_serving)[group_of]
+        serving = np.bincount(group_of, is_serving)[group_of]
         self.work = np.where(self.ticks > 0, self.work + (work - self.work) / (self.ticks + 1), work)
         self.ticks = (self.ticks + 1) * (2.0 * better > serving)
 

@@ -1,5 +1,7 @@
 """Counts for how many consecutive ticks each node has looked bad, or clean.
 
+This is debouncing with hysteresis: a node looks bad above the critical score, and is *clean* only below a lower one.
+
 Only ticks with trusted evidence count. During untrusted ticks the counters keep their values, and after
 `PATIENCE_TICKS` of them in a row they are reset, because "consecutive" must not span a blackout. The counters are
 volatile on purpose: after a restart every node must be confirmed again.
@@ -16,8 +18,8 @@ from numpy.typing import NDArray
 from metrics.findings import SILENT_TICKS
 from metrics.observation import Bools, Floats, PerNode, in_both
 
-PATIENCE_TICKS = SILENT_TICKS
-PROVEN_TICKS = 3  # that a proven fault counts for: all that the default requires, and a part of a longer confirmation
+PATIENCE_TICKS = SILENT_TICKS  # untrusted ticks in a row that the counters survive
+PROVEN_TICKS = 3  # bad ticks credited at once to a proven fault; enough for the default confirmation
 
 
 class Confirmation:

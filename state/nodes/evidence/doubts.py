@@ -6,8 +6,8 @@ cluster, as in a fleet, a storm in one cluster does not affect the others; the r
 checked as a whole. The number of suspect ticks before SAFE_MODE is a setting. SAFE_MODE ends after enough clear
 evidence, which need not be free of noise.
 
-A clear tick cancels a suspect one, both before and during SAFE_MODE: suspect ticks that are too rare to start it
-cannot prolong it either.
+The method is a saturating up/down counter. A clear tick cancels a suspect one, both before and during SAFE_MODE:
+suspect ticks that are too rare to start it cannot prolong it either.
 
 Source: the rule for storms follows Kubernetes' node-lifecycle controller.
 """
@@ -19,7 +19,7 @@ import numpy as np
 from metrics.observation import Bools, Topology
 from state.nodes.isolation import ROUNDING, IsolationPolicy
 
-BAD_MIN = 2  # nodes: a single bad one is no storm, however small its cluster
+BAD_MIN = 2  # fewest bad nodes in a storm, however small their cluster
 LOOKS_MIN = 4  # fewest clear ticks that end a doubt, however long they are
 
 
@@ -111,4 +111,5 @@ def suspect_nodes(
 
 
 def _moved(level: int, ticks: int, *, suspect: bool) -> int:
+    """Step a counter up in a suspect tick and down in a clear one, within 0 and `ticks`."""
     return min(ticks, level + 1) if suspect else max(0, level - 1)

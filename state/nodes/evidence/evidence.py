@@ -1,5 +1,8 @@
 """Holds what is counted over several ticks for the nodes of all services together.
 
+`Evidence` only bundles the trackers of this package, in memory. `ServingChanges` records when the set of serving nodes
+last changed, by comparing each tick with the one before.
+
 A restart or a failover forgets it: suspicions and the good requests of a probation are counted anew. Stages, weights,
 back-offs, baselines, verdicts, repairs and budgets are in the journal, and stay. The servers' recent past is read again
 from stored counts, the log or Prometheus. Without these, learning takes a minute.
@@ -126,7 +129,7 @@ class Evidence:
     own_faults: OwnFaults = field(init=False)
 
     def __post_init__(self) -> None:
-        """Give the proofs their sources."""
+        """Create `own_faults`, which depends on two other fields."""
         self.own_faults = OwnFaults(self.starts, self.added_errors)
 
     def bad_clusters(self, part: ServicePart) -> list[int]:

@@ -1,6 +1,7 @@
 """Remembers the drains and readmissions that have failed, so that each is retried after a growing wait.
 
-A failure concerns only its own server. It is volatile: a restarted controller tries again immediately.
+The back-off follows the fixed table `RETRY_WAITS_S`, for each server and kind of action. It is kept in memory only: a
+restarted controller tries again immediately.
 """
 
 from typing import NamedTuple

@@ -1,8 +1,8 @@
 """Treats the bad servers of one host as one fault, across all services.
 
-A host is proven bad if its servers are bad more often than chance explains: see `metrics/fleet/common_causes.py`. Its
-servers then count once against the limit for the whole site, and one of them returns before the others.
-`bad_hosts.py` decides on the cordons of Kubernetes nodes.
+A host is proven bad if its servers are bad more often than chance explains, by an exact test like Fisher's with a
+Bonferroni correction: see `metrics/fleet/common_causes.py`. Its servers then count once against the limit for the whole
+site, and one of them returns before the others, as a canary. `bad_hosts.py` decides on the cordons of Kubernetes nodes.
 
 If every service has one server on each host, that proof takes three services on five hosts or more, or four services
 on three or four hosts. With fewer, each server is a fault of its own.

@@ -6,8 +6,9 @@
 | the server answers IACE's probes with errors | no client has sent these requests | if it keeps doing so |
 | good answers are missing, as in a hang | a broken client only adds requests | if neither users nor probes get any |
 
-The last one misleads if a busy client had sent many of the good requests before it broke. So by itself it only supports
-steps that IACE can take back.
+The last proof is a one-sided binomial likelihood-ratio test of the server's part of its group's good answers against
+its usual part. It misleads if a busy client had sent many of the good requests before it broke. So by itself it only
+supports steps that IACE can take back.
 
 Sessions that have moved stay at their new servers, and may overload these. So after a move, only errors and probes
 count against the peers, and their waits do not.
@@ -34,9 +35,9 @@ from state.nodes.evidence.session_price import CONFIDENCE_DEVIATIONS
 from state.nodes.evidence.start_watch import StartWatch
 from state.nodes.evidence.workload import has_errors
 
-LARGE_SHARE = 0.4  # of failed requests, from which good answers are missing within seconds
-PROOF_WAIT_S = 20.0  # for which the isolation of such a server may wait for that
-UNEVEN_S = 600.0  # after an isolation, for which a server has fewer sessions than its peers
+LARGE_SHARE = 0.4  # share of failed requests from which missing good answers show within seconds
+PROOF_WAIT_S = 20.0  # longest delay of such a server's isolation, to wait for that proof
+UNEVEN_S = 600.0  # how long after an isolation a server has fewer sessions than its peers
 _NO_ANSWER = frozenset({Readiness.HANGS, Readiness.LOADING, Readiness.REFUSES, Readiness.UNREACHABLE})
 
 
@@ -54,7 +55,10 @@ class _Suspicion:
 
 
 class OwnFaults:
-    """The proofs of all servers. An isolated server cannot give its proof again, so the journal keeps it."""
+    """Tracks which faults are *proven* to be the server's own, and which are *certain*: enough to end sessions.
+
+    An isolated server cannot give its proof again, so the journal keeps it.
+    """
 
     def __init__(self, starts: StartWatch, added_errors: AddedErrors) -> None:
         self._starts = starts
@@ -74,7 +78,7 @@ class OwnFaults:
         return node in self._certain
 
     def awaits_proof(self, view: NodeView, index: int, now_s: float) -> bool:
-        """Whether good answers may be missing in a few seconds, which an isolation would hide."""
+        """Whether to delay an isolation, because it would hide missing good answers that may show in seconds."""
         suspicion = self._suspicions.get(view.topology.nodes[index])
         return suspicion is not None and now_s - suspicion.since_s < PROOF_WAIT_S and _may_be_large(view, index)
 

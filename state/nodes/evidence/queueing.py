@@ -1,9 +1,13 @@
 """Estimates from open requests whether servers queue, so that a queue by chance is not taken for a fault.
 
-The *sensitivity* says by how many per cent the response time rises with one per cent more requests. Without queues,
-the number of open requests has a Poisson distribution, whatever their durations are: its variance equals its mean. With
-queues, that ratio is one more than the sensitivity. Where only means are known, the response time is regressed on the
-rate instead.
+The *sensitivity* is the elasticity of the response time: by how many per cent it rises with one per cent more requests.
+
+`by_instants` estimates it from the index of dispersion (variance / mean) of the open requests. Without queues (M/G/∞),
+their number has a Poisson distribution, whatever their durations are, and the index is 1. In an M/M/1 queue, the index
+is one more than the sensitivity.
+
+Where only means are known, `by_means` takes the least-squares slope of log response time on log request rate. The
+response time follows from Little's law.
 
 Source: docs/detection.md.
 """
@@ -14,14 +18,13 @@ import numpy as np
 
 from metrics.observation import Floats
 
-HISTORY_MIN = 8  # ticks from which the sensitivity is estimated
+HISTORY_MIN = 8  # fewest ticks for an estimate of the sensitivity
 SIMILAR_LOAD = 0.93  # share of the present rate that the history must have on average
-BURST_BY_CHANCE = 1.5  # the mean size of bursts that is estimated at most for independent requests
+BURST_BY_CHANCE = 1.5  # largest estimate of the mean burst size that independent requests give by chance
 NORMAL_RANGE = 2.563  # standard deviations between the 10 % and the 90 % quantile of a normal distribution
-# A rise in requests counts from this factor, plus so many standard deviations.
-MORE_TIMES = 1.05
-MORE_DEVIATIONS = 2.0
-NO_QUEUE_MAX = 0.25  # the sensitivity of servers that show no queue
+MORE_TIMES = 1.05  # factor by which requests must rise to count as more
+MORE_DEVIATIONS = 2.0  # Poisson standard deviations allowed for chance in a count of requests
+NO_QUEUE_MAX = 0.25  # sensitivity below which servers count as having no queue
 
 
 def are_more(requests: float, *, than: float) -> bool:
@@ -30,7 +33,7 @@ def are_more(requests: float, *, than: float) -> bool:
 
 
 def usual_requests_max(requests: float) -> float:
-    """The most requests that do not count as more than so many."""
+    """The largest count that is no significant rise over `requests`."""
     return MORE_TIMES * requests + MORE_DEVIATIONS * math.sqrt(requests)
 
 
@@ -56,9 +59,9 @@ def by_instants(rate: Floats, open_requests: Floats, window_s: float) -> float:
 
 def by_means(rate: Floats, open_requests: Floats) -> float:
     """Estimate the sensitivity from the mean number of open requests in each tick."""
-    more_requests = np.log(rate)
-    slower = np.log(np.maximum(open_requests, 1e-9) / rate)
-    more_requests = more_requests - more_requests.mean()
-    slower = slower - slower.mean()
-    spread = max(more_requests @ more_requests, 1e-9)
-    return max(0.0, float(more_requests @ slower / spread))
+    log_rate = np.log(rate)
+    log_duration = np.log(np.maximum(open_requests, 1e-9) / rate)
+    log_rate = log_rate - log_rate.mean()
+    log_duration = log_duration - log_duration.mean()
+    spread = max(log_rate @ log_rate, 1e-9)
+    return max(0.0, float(log_rate @ log_duration / spread))

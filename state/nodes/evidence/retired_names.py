@@ -1,7 +1,7 @@
 """Finds the old names of QECS nodes that have restarted under a new one, and that their cluster still lists.
 
 Such a name is not active, like a node that is really out, and would use up the limits on isolations. Nothing links the
-two names, so this counts: each node that joins a cluster takes the place of one that has left it.
+two names, so a heuristic pairs them: each node that joins a cluster takes the place of the one that left it last.
 """
 
 from typing import NamedTuple
@@ -14,7 +14,7 @@ from state.journal.records import IntentKind
 from state.machine import event_fields as ev
 from state.nodes.evidence.failed_actions import FailedActions
 
-OVERLAP_MAX_S = 900.0  # by which a new name may appear before the old one stops; an earlier one has added a node
+OVERLAP_MAX_S = 900.0  # longest time that a new name may appear before the old one stops; else it is an added node
 
 
 class _Change(NamedTuple):
@@ -93,7 +93,7 @@ def _change(view: NodeView, node: NodeId, now_s: float) -> _Change:
 
 
 def _may_have_retired(draft: Draft, node: NodeId, failures: FailedActions) -> bool:
-    """A node that IACE has isolated is not active either. It has only retired if its readmission has had no effect."""
+    """Whether an inactive node may be an old name. One that IACE has isolated must have failed its readmission."""
     state = draft.state
     if node in state.retired or node in state.in_flight():
         return False

@@ -1,8 +1,12 @@
 """Compares a bad server with its peers again, once its isolation has had to wait.
 
-A proof lasts until many requests have spoken against it. In a failing release, the first server is proven against
-healthy peers, and still looks bad when these fail too. A deployment, a pause, a limit or an approval may delay its
-isolation until then. So the latest windows must show that the difference is still there.
+The detector's *proof*, its accumulated evidence against a server, fades only after many good requests. In a failing
+release, the first server is proven against healthy peers, and still looks bad when these fail too. A deployment, a
+pause, a limit or an approval may delay its isolation until then. So the latest windows must show that the difference is
+still there.
+
+The proof is in doubt if the server's errors have ended, or if its peers' share of bad requests has risen towards its
+own. In the second case it holds only if the server is still clearly worse, by a G-test (`chance.py`), or far slower.
 
 Source: docs/isolation.md.
 """
@@ -20,8 +24,8 @@ from state.nodes.evidence.chance import LIKELY_NATS_MIN, shares_differ
 from state.nodes.evidence.workload import HARM_TIMES, Workload
 
 CAUGHT_UP = 1 / 3  # part of a server's lead that its peers must have made up for its proof to be in doubt
-WORSE_TIMES = 1.25  # the peers' share, which the server must then still exceed
-EXPECTED_MIN = 3.0  # failures that a window would have if the fault went on, so that none shows its end
+WORSE_TIMES = 1.25  # factor by which the server's share of bad requests must then exceed that of its peers
+EXPECTED_MIN = 3.0  # failures that a window must be expected to have, so that having none shows the end of the fault
 LONGEST_WINDOW = -1
 
 

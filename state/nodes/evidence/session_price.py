@@ -1,5 +1,9 @@
 """Prices the move of a bad server's sessions, in seconds of its users' time.
 
+This is a linear cost model. A failed request costs its user `PATIENCE_S`, a slow one its extra wait, and a lost session
+the setting `session_price_s`. Sticky sessions are worth moving if that saves more than it costs: see
+`Sessions.saved_s`. The share of failures is taken at its lower Wald confidence bound.
+
 Source: docs/sessions.md.
 """
 
@@ -12,8 +16,8 @@ from metrics.observation import Bools
 from state.governor_inputs import NodeView, ServicePart
 from state.nodes.evidence.workload import Workload, least_share
 
-SESSION_REQUESTS = 10.0  # that a session is assumed to send until the fault ends
-CONFIDENCE_DEVIATIONS = 2.0  # by which a share of failures is lowered, since it is tested at every tick
+SESSION_REQUESTS = 10.0  # requests that a session is assumed to send until the fault ends
+CONFIDENCE_DEVIATIONS = 2.0  # standard deviations of the confidence bound for a share of failures, tested at every tick
 
 
 class Sessions(NamedTuple):

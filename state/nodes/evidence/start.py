@@ -7,9 +7,9 @@ within `start_timeout_s` of a start are no evidence of a fault, unless a probe o
 import math
 from dataclasses import dataclass
 
-RETRY_MIN_S = 20.0  # for which a server is drained if it was not ready for its requests
-RETRY_MAX_S = 90.0
-STOP_WAIT_S = 12.0  # after a program, for a server that was not seen to stop: the program may have returned early
+RETRY_MIN_S = 20.0  # shortest drain of a server that was not ready for its requests
+RETRY_MAX_S = 90.0  # longest such drain; in between, it lasts half as long as the start had taken
+STOP_WAIT_S = 12.0  # wait for a server to stop after its repair program, which may have returned early
 
 
 @dataclass(slots=True)

@@ -1,5 +1,8 @@
 """Follows which servers have stopped or started, by their health checks, their uptime, IACE's probes and a log.
 
+A server gets a `Start`, a grace period (see `start.py`), when it is new, stopped, loading or being repaired. It loses
+it after serving well for `STARTED_TICKS`. The latest results of the probes are kept here too.
+
 Only servers behind a balancer are followed, and only those of services with repairs. Others may be probed too.
 """
 
@@ -21,10 +24,10 @@ from state.nodes.evidence.workload import hanging, has_errors
 from state.nodes.isolation import TICKS_MIN, IsolationPolicy, ServicePolicies, lasting_ticks
 from state.nodes.repair_policy.policy import RepairPolicy
 
-STARTED_TICKS = 15  # for which a server must serve well with its full weight, to count as started
-PROBE_VALID_S = 15.0  # for which a probe that has failed counts; a server may fail only some requests
-PROBES_KEPT = 15  # one of each tick
-FIRST_PROBES_S = 3.0
+STARTED_TICKS = 15  # ticks that a server must serve well with its full weight to count as started
+PROBE_VALID_S = 15.0  # how long a failed probe counts, since a server may fail only some requests
+PROBES_KEPT = 15  # probe results kept for each server, one a tick
+FIRST_PROBES_S = 3.0  # time after the controller's start in which its first probes may be under way
 _NOT_READY = frozenset({Readiness.REFUSES, Readiness.LOADING})
 
 
@@ -36,7 +39,7 @@ class Downtime(NamedTuple):
 
 
 def policy_of(policies: ServicePolicies, view: NodeView, node: NodeId) -> IsolationPolicy:
-    """The policy for a server of the tick, of which only those settings count that ignore the size of its service."""
+    """The policy of a server's service. Do not read settings from it that depend on the size of the service."""
     topology = view.topology
     return policies.of_size(topology.services[topology.service_of[topology.index[node]]], 1)
 

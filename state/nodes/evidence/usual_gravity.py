@@ -1,4 +1,7 @@
-"""Learns the |g| that each node of a QECS cluster has when it is healthy, by which its return is judged.
+"""Learns the usual outlier score (gravity, |g|) of each healthy QECS node, to set its readmission threshold.
+
+A node's *level* is an exponentially weighted moving average of its score in healthy ticks, and a plain mean at first.
+It is read with a delay, so that the beginning of a fault does not raise it.
 
 A node whose natural frequency is far from its cluster's stands out a little all the time. One limit for all nodes would
 keep it isolated long after its fault has ended. The levels are volatile: after a restart of the controller, nodes that
@@ -16,10 +19,10 @@ from metrics.observation import Floats, in_both
 from metrics.small_arrays import clipped
 from state.nodes.isolation import IsolationPolicy
 
-TYPICAL_GRAVITY = 0.25  # of a healthy node, for which the common limit is meant
-LEVEL_TICKS = 300.0  # time constant of a level
+TYPICAL_GRAVITY = 0.25  # score of a typical healthy node, for which the common limit is meant
+LEVEL_TICKS = 300.0  # time constant of the moving average
 LAG_TICKS = 30  # the latest one or two spans of this length do not count, since a fault may have begun in them
-RAISE_MAX = 2.0 / 3.0  # of the distance from the common limit to the critical gravity
+RAISE_MAX = 2.0 / 3.0  # largest rise of a node's limit, as a fraction of the gap up to the critical gravity
 
 
 class UsualGravity:

@@ -4,10 +4,11 @@ Response times follow from open requests by Little's law. The *usual* work is an
 The *quiet level* of a response time is a minimum that decays: it falls at once, and rises over `QUIET_S`.
 
 There is no load gauge here. A node cannot be busier than it has requests open, so one with hardly any has capacity to
-spare, however few workers it has. With more of them, queues give themselves away: see `queueing.py`.
+spare, however few workers it has. With more open requests, their variance shows whether they queue: see `queueing.py`.
 
-Requests in one queue are not independent. Under load each node has busy periods by chance, which last for many
-response times. So waiting is evidence of a fault only once it has lasted for longer than that.
+Requests in one queue are not independent. Under load each node has busy periods by chance, which last for many response
+times. So waiting is evidence of a fault only once it has lasted for longer than that. `chance_s` estimates this time by
+rules of thumb, as multiples of the response time.
 
 Source: docs/capacity.md.
 """
@@ -47,24 +48,23 @@ from state.nodes.isolation import LAG_TICKS
 HARM_TIMES = 2.0  # ratio of two harms that makes a clear difference to users
 USUAL_S = 60.0  # time constant of the usual work
 QUIET_S = 600.0  # time constant with which a longer response time becomes the quiet level
-QUIET_BY_CHANCE = 1.4  # ratio to that level which needs no queue
+QUIET_BY_CHANCE = 1.4  # response time, as a multiple of the quiet level, that occurs without any queue
 MAY_QUEUE = 0.5  # open requests of a typical node from which requests may wait for each other
 IDLE_MAX = 0.8  # open requests up to which even a node with a single worker keeps up
-BUSY_PERIOD = 15.0  # response times for which a busy period may last by chance
-BUSY_PERIOD_MAX_S = 45.0
-OUTLASTED_S = 2.0 * BUSY_PERIOD_MAX_S  # a proof that reaches so far back needs no further wait
-LONG_REQUEST = 100.0  # response times that one request in millions takes, if their logarithm varies by 1
-CATCHING_UP_S = 2.0 * PATIENCE_S  # for the longest request, and the backlog behind it
+BUSY_PERIOD = 15.0  # longest busy period by chance, as a multiple of the response time
+BUSY_PERIOD_MAX_S = 45.0  # cap on that busy period
+OUTLASTED_S = 2.0 * BUSY_PERIOD_MAX_S  # age of a proven fault from which no busy period explains it
+LONG_REQUEST = 100.0  # longest request as a multiple of the response time: one in millions if log-normal with sigma 1
+CATCHING_UP_S = 2.0 * PATIENCE_S  # time that a node needs for its longest request and the backlog behind it
 BACKLOG_TIMES = 10.0  # a wait of so many times the peers' is no queue by chance, if it also exceeds `CATCHING_UP_S`
-# Open requests that a node has worked off in so many ticks, if it is catching up.
-BACKLOG_MIN = 4.0
-BACKLOG_TICKS = 5
+BACKLOG_MIN = 4.0  # fewest open requests that a node must have worked off to count as catching up
+BACKLOG_TICKS = 5  # ticks in which it must have done so
 USELESS_ERRORS = 0.5  # share of errors from which a node does almost no useful work
 ERROR_SHARE_DEVIATIONS = 1.5  # standard deviations by which a share of errors may be too high
-HANGING_SHARE_MIN = 0.9  # share of requests without an answer
-HISTORY_TICKS = 120  # from which queues and the capacity are estimated
+HANGING_SHARE_MIN = 0.9  # share of unanswered requests from which a node hangs
+HISTORY_TICKS = 120  # length of the history for the estimates of queues and capacity
 EVEN_SHARE_MIN = 0.8  # share of a peer's answers, below which a node is not merely busy
-MEMORY_MAX_S = 300.0  # for which a sign of queues may keep IACE from confirming a fault, or from acting
+MEMORY_MAX_S = 300.0  # longest time that a sign of queues may delay a confirmation or an action
 
 
 class _Row(IntEnum):
@@ -129,7 +129,7 @@ class Workload:
         self._has_instants = False  # whether those open requests are of single instants, and no means
         self._is_prompt: Bools = np.zeros(0, np.bool_)  # see `Traffic.is_prompt`
         self._missed = 0  # ticks in a row without a measurement
-        self._window_s = 1.0  # of the started ones
+        self._window_s = 1.0  # the window over which the latest rates are means
         self._tick_s = 1.0
         self._estimates: dict[bytes, float] = {}  # of this tick, by the mask of their nodes
         self._queued_s: dict[str, float] = {}  # by group, when the peers of a slow node last showed queues
@@ -193,6 +193,7 @@ class Workload:
         self._usual = np.where(np.isnan(learned), np.fmax(latest, self._usual), learned)
 
     def _learn_quiet_level(self) -> None:
+        """Update the decaying minimum of each node's usual response time."""
         is_known = (self._measured_s >= USUAL_S) & (self._usual[_Row.ENDED] > 0.0)
         usual_s = np.where(is_known, _duration_s(self._usual), np.nan)
         good_s = usual_s / np.maximum(1.0 - _error_share(self._usual), 1e-9)  # quick errors are no quiet level
@@ -293,7 +294,7 @@ class Workload:
         return _typical(self._latest.compress(nodes, axis=1))
 
     def usual(self, nodes: Bools) -> Work | None:
-        """The work of a typical one of these nodes in the last minute. It follows a rise by half at once."""
+        """The moving average of a typical one of these nodes; at least halfway to the latest work if that is more."""
         return _typical(self._recent(nodes))
 
     def usual_good_rate(self, index: int) -> float:
@@ -464,6 +465,7 @@ class Workload:
         return queueing.by_means(rate, open_requests)
 
     def _recent(self, nodes: Bools) -> Floats:
+        """The moving average of each node, raised halfway to its latest work where that is higher."""
         usual = self._usual.compress(nodes, axis=1)
         return np.asarray(np.maximum(usual, (usual + self._latest.compress(nodes, axis=1)) / 2.0))
 
@@ -478,7 +480,10 @@ def _long_request_s(view: NodeView, peers: Work, critical: float) -> Floats:
 
 
 def least_share(share: float, errors: float, deviations: float = 1.0) -> float:
-    """Wald's lower confidence bound for a share of so many errors. A fault is found when they bunch by chance."""
+    """Wald's lower confidence bound for a share that rests on so many errors.
+
+    A fault tends to be detected when errors bunch by chance, so the observed share is too high.
+    """
     return max(0.0, share * (1.0 - deviations * math.sqrt(max(0.0, 1.0 - share) / max(1.0, errors))))
 
 

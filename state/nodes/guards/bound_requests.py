@@ -1,4 +1,7 @@
-"""Says what IACE may do to a bad server, by what chooses the server of a request. No balancer has a rule of its own.
+"""Decides whether IACE may isolate a bad server when requests are bound to servers, as by a hash or a cookie.
+
+The table `RULES` maps the thing that chooses a request's server to the allowed action. It is the same for all
+balancers.
 
 A room, a document or a file may live at one server, and then no peer can do its work. One busy or broken key also
 makes a healthy server look bad, for any number of clients, and moves on to the next server after a drain.
@@ -25,10 +28,10 @@ from state.nodes.guards.objection import Figures, Objection
 from state.nodes.isolation import IsolationPolicy
 
 WORTH_MOVING = 0.1  # share of a server's requests that must fail before its drain may move the clients of others
-# A drain lasts for a back-off at least, and keys lose their state twice. That is all lost if the fault ends just then,
-# so it must be small beside what the fault has already cost.
+# How long a fault must have lasted, in multiples of the shortest back-off. A drain lasts for a back-off, and keys lose
+# their state twice. That is wasted if the fault ends just then, so it must be small beside the fault's cost so far.
 LASTING_BACKOFFS = 5.0
-NOTICED_MIN = 0.5  # share of its errors that must reach users, or the balancer already passes the server over
+NOTICED_MIN = 0.5  # share of a server's errors that must reach users; with fewer, the balancer's retries hide the fault
 
 
 class Allowed(Enum):

@@ -1,4 +1,8 @@
-"""Defines candidates: changes to a server that somebody proposes, with all that the guards need to know about them."""
+"""Defines candidates: changes to a server that somebody proposes, with all that the guards need to know about them.
+
+`Candidate` is a proposed isolation, and `ReturnCandidate` a proposed readmission. They only hold data; the checks are
+in `guards.py`.
+"""
 
 from dataclasses import dataclass, replace
 from enum import StrEnum
@@ -185,7 +189,10 @@ class Candidate:
         return self.change is Change.DRAIN and (not self.has_backup or self.policy.absolute_max == 0)
 
     def compared_again(self) -> Comparison | None:
-        """The server beside its present peers, if its proof is in doubt by all signals. One that holds is enough."""
+        """Compare the server with its peers again; None unless the evidence by every bad signal is in doubt.
+
+        A comparison that still shows the server to be worse is preferred. See `second_comparison.py`.
+        """
         evidence = self.situation.evidence
         signals = bad_signals(self.view, self.index, self.policy.gravity_critical)
         results = [evidence.comparisons.compare(self.view, evidence.workload, self.index, name) for name in signals]

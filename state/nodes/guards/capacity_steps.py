@@ -1,7 +1,8 @@
-"""Turns the shares that `capacity/` chooses into candidates.
+"""Builds the steps of a gradual drain, in which a server's weight falls only as far as its peers have capacity.
 
-The guard `capacity` refuses a candidate without a `safe_step`. Each lower share passes all guards again. A higher one
-passes none, as an early return does.
+`capacity/` chooses the *share* of its usual requests that the server keeps; 0 is a drain. This module turns that share
+into a `Candidate`. The guard `capacity` refuses a candidate without a `safe_step`. Each step down must pass all guards
+again. A step up is not checked, because the service needs the capacity.
 """
 
 from dataclasses import replace
@@ -36,7 +37,7 @@ def safe_step(candidate: Candidate) -> Candidate | None:
 
 
 def next_step(situation: Situation, index: int) -> Candidate | None:
-    """The rest of the way for a server whose share is above its target; None unless it shows its fault now."""
+    """The step from a server's present share to its target; None unless it still shows its fault."""
     server = Surroundings(situation.draft, situation.part.view, situation.evidence, index)
     if server.node in situation.draft.state.spared or not server.shows_fault:
         return None
@@ -44,7 +45,7 @@ def next_step(situation: Situation, index: int) -> Candidate | None:
 
 
 def step_to(situation: Situation, index: int, target: float) -> Candidate | None:
-    """The step that leaves a reduced node this share of its requests, 0 for a drain; None if it has no more."""
+    """The step that leaves a reduced node the `target` share, 0 for a drain; None unless that is lower."""
     record = situation.draft.state.nodes[situation.part.view.topology.nodes[index]]
     if target >= (record.weight_share or 0.0):
         return None

@@ -1,4 +1,10 @@
-"""Defines a proposed repair, with what the guards need to know about it."""
+"""Defines a proposed repair, with what the guards need to know about it.
+
+A repair runs an operator's program, such as a restart. Its *unit* is all servers that the program affects.
+
+`has_shared_cause` detects faults that a restart of one server would not cure. It uses heuristics, such as half of the
+group being bad, and the exact test of `common_causes.py` for a common host, zone or version.
+"""
 
 from dataclasses import dataclass
 from functools import cached_property, lru_cache
@@ -18,10 +24,10 @@ from state.nodes.repair_policy.command_line import Target
 from state.nodes.repair_policy.policy import Program, RepairPolicy
 from state.nodes.repair_policy.reach import Reach
 
-SHARED_SHARE = 0.5  # of a group; so many servers hardly fail independently
+SHARED_SHARE = 0.5  # share of bad servers in a group from which they hardly fail independently
 TOGETHER_S = 600.0  # servers whose repairs are due within this time of each other may have the same fault
 ROLLOUT_S = 60.0  # a server that has started so lately, among older ones, is a sign of a rolling deployment
-_NO_CAUSES = (Attribute.ADDRESS, Attribute.STARTED)
+_NO_CAUSES = (Attribute.ADDRESS, Attribute.STARTED)  # attributes that are not tested as common causes
 
 
 @dataclass(frozen=True)
@@ -97,13 +103,12 @@ class RepairCandidate:
         addresses = [self.view.servers.addresses.get(node, "") for node in topology.nodes]
         repairs = {service: self.policies.of_size(service, 1).repair for service in topology.services}
         steps = tuple((service, repair.steps) for service, repair in repairs.items() if repair is not None)
-        return _reach(self.program, tuple(map(Target, topology.nodes, services, addresses, strict=True)), steps).others(
-            self.target
-        )
+        targets = tuple(map(Target, topology.nodes, services, addresses, strict=True))
+        return _reach(self.program, targets, steps).others(self.target)
 
     @property
     def neighbours(self) -> list[NodeId]:
-        """Those of them that are other processes."""
+        """The other servers that its program reaches, except the same process in other services."""
         return sorted(set(self.others) - set(self.other_names))
 
     @property

@@ -1,6 +1,9 @@
-"""Has the checks of the guards of a repair; `state/nodes/guards/guards.py` lists them in their order.
+"""Checks whether a repair may run: one function for each guard, which `guards.py` lists in order.
 
 Their docstrings say when a guard refuses, and make up the table in docs/reference/guards.md.
+
+A check returns True or `Figures` to refuse. A repair runs an operator's program, such as a restart, and its *unit* is
+all servers that the program affects.
 """
 
 from state.journal.records import POLICY
@@ -10,8 +13,8 @@ from state.nodes.guards.repair_candidate import RepairCandidate
 from state.nodes.isolation import Mode
 from state.nodes.repair_policy.command_line import empty_placeholders, is_safe
 
-RETRY_S = 600.0  # after a repair that was given up at a cost
-VERDICT_MAX_S = 45.0  # after a drain, in which failures that follow a client show at another server
+RETRY_S = 600.0  # cool-down after a repair was given up that had cost a drain or a failed program
+VERDICT_MAX_S = 45.0  # longest wait after a drain for a client's failures to show at another server
 
 
 def has_unsafe_name(candidate: RepairCandidate) -> Objection:

@@ -1,4 +1,9 @@
-"""Drains all servers that a repair reaches, each within the limits of its own service, or none of them."""
+"""Drains all servers that a repair reaches, each within the limits of its own service, or none of them.
+
+It works in two phases: first each drain is checked against the guards, with the planned ones counted in the budgets,
+and then all are started. The exception is a neighbour in an idle service: if only a budget forbids its drain, the
+repair goes ahead without that drain.
+"""
 
 from collections.abc import Callable
 from dataclasses import replace

@@ -7,6 +7,10 @@ seconds, and returns a whole server for good.
 A healthy server with a long queue looks as slow, and must not be restarted. But it catches up once its weight is
 lower, and with its full weight it answers as many requests as its peers. So slowness must outlast both tests, for many
 response times. No queue explains errors, so these only need the time in which a shared cause would show.
+
+The rule is a heuristic. A server is *of little use* in a tick if it gives clearly fewer good answers than a median
+peer, and a request costs twice as much there. A counter between 0 and 1 rises in such ticks, and falls faster in
+others. At 1, the drain is worth it.
 """
 
 from collections.abc import Iterable
@@ -17,9 +21,9 @@ from state.nodes.evidence.evidence import Evidence
 from state.nodes.evidence.workload import EVEN_SHARE_MIN, HARM_TIMES, USELESS_ERRORS, Work, busy_period_s
 from state.nodes.isolation import ROUNDING, TICKS_MIN
 
-SLOW_S = 12.0  # in which a healthy server with half of its requests works off a queue of several seconds
-FAILING_S = 5.0
-SETBACK_TICKS = 2.0  # ticks for a fault that one tick against it cancels
+SLOW_S = 12.0  # shortest time that slowness must last; a healthy server on half its load clears a queue in it
+FAILING_S = 5.0  # time that errors must last
+SETBACK_TICKS = 2.0  # bad ticks that one good tick cancels
 
 
 class RepairGain:

@@ -1,4 +1,9 @@
-"""Chooses the servers that IACE probes itself: those that it may repair, or whose sessions it may end."""
+"""Chooses the servers that IACE probes itself: those that it may repair, or whose sessions it may end.
+
+A probe is IACE's own request to a server, so its failure cannot be a client's fault. Up to `PROBED_MAX` servers are
+chosen in this order: under repair, isolated, not ready, looking bad, and with an early sign of a fault. Each probe also
+names a peer that does not look bad, if there is one.
+"""
 
 import numpy as np
 

@@ -1,8 +1,8 @@
 """Journals the start and the end of a repair's programs.
 
-A program is journaled before it runs, and nothing here repeats one. Its result outlasts the controller on the same
-machine. A controller on another machine goes on once probes show that the server is cured, or after the program's time
-limit.
+A program runs at most once: it is journaled first (write-ahead logging), and nothing here repeats it. Its result
+outlasts the controller on the same machine. A controller on another machine goes on once probes show that the server is
+cured, or after the program's time limit.
 """
 
 import json
@@ -20,7 +20,7 @@ from state.nodes.evidence.start_watch import StartWatch
 from state.nodes.guards.repair_candidate import RepairCandidate
 from state.nodes.repair_policy.policy import Program
 
-RESULT_GRACE_S = 5.0  # after a program's time limit, before its result counts as lost
+RESULT_GRACE_S = 5.0  # wait after a program's time limit until its result counts as lost
 LAST_LINE_MAX = 200  # characters of a failed program's output that the journal gets; only operators may read the rest
 PROGRAM_FAILED = "its program has failed"
 
@@ -89,7 +89,7 @@ def proven_by_older_records(candidate: RepairCandidate) -> list[str]:
 
 
 def end_if_lost(draft: Draft, node: NodeId, starts: StartWatch) -> None:
-    """Stop waiting for a program once its time limit has passed, or an earlier controller's has cured its server."""
+    """Stop waiting for a program after its time limit, or if an earlier controller ran it and probes succeed."""
     record = draft.state.repairs[node]
     start = starts.of(node)
     is_inherited = record.stage is RepairStage.RUNNING and record.since_s <= starts.since_s

@@ -1,4 +1,8 @@
-"""Decides when a repair or a start keeps a drained server out of service, and when it ends the drain early."""
+"""Decides when a repair or a start keeps a drained server out of service, and when it ends the drain early.
+
+A repaired server stays out until it has restarted and is ready, or until its time for that is over. It then skips the
+rest of its back-off. So does a *neighbour*, which was drained only because the repair program affects it too.
+"""
 
 from collections.abc import Iterator
 

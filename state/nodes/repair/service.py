@@ -33,7 +33,7 @@ from state.nodes.repair.stages import RepairStages
 from state.nodes.repair_policy.policy import RepairPolicy
 
 FOR_REPAIR = "it is drained for its repair"
-_NOT_JOURNALED = (Guard.REPAIR_NO_HELP, Guard.AWAITS_SUPERVISOR, Guard.DRAIN_NOT_JUDGED)  # these are no news
+_NOT_JOURNALED = (Guard.REPAIR_NO_HELP, Guard.AWAITS_SUPERVISOR, Guard.DRAIN_NOT_JUDGED)  # routine refusals
 
 
 class ServiceRepairs:

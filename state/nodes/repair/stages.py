@@ -1,5 +1,9 @@
 """Takes one repair from its start to its verdict, a stage at a time.
 
+It is a state machine over `RepairStage`: wait for the drain, run the evidence program if there is one, run the repair
+program, wait for the server to start, and judge it on probation. A *step* is one of the configured repair programs,
+which are tried in order.
+
 The guards are asked again before each program. Only the probation shows whether the repair has helped. A further
 step may follow if the program has worked and the server was seen to restart, or if a program that has worked before
 fails at a server that is still bad. Otherwise a person has to look.
@@ -26,13 +30,13 @@ from state.nodes.isolation import LAG_TICKS, IsolationPolicy, lasting_ticks
 from state.nodes.repair.drains import UnitDrains
 from state.nodes.repair.programs import PROGRAM_FAILED, abandon, end_if_lost, start_program
 
-DRAINED_MIN_S = 3.0  # in which the balancer reports the open requests
-SPREAD_S = 12.0  # in which a fault that spreads, or that moves with its clients, shows at another server
-SPREAD_MAX_S = 20.0  # the same while another server has begun to look bad
-GUARDS_WAIT_S = 10.0  # for which a drained server waits for a guard that has begun to refuse
-CHECK_S = 3.0  # after a program, in which a health check notices that the server is down
-STOP_WAIT_MAX_S = 45.0  # in place of `STOP_WAIT_S`, while the old process still fails its probes
-PROBATION_MAX_S = 900.0  # after the warm-up; a probation without enough requests then ends without a verdict
+DRAINED_MIN_S = 3.0  # shortest wait after a drain, so that the balancer can report the open requests
+SPREAD_S = 12.0  # wait for a fault that spreads, or moves with its clients, to show at another server
+SPREAD_MAX_S = 20.0  # that wait if another server has begun to look bad
+GUARDS_WAIT_S = 10.0  # further wait for a guard that has begun to refuse, before the repair is given up
+CHECK_S = 3.0  # wait after a program, so that a health check can notice that the server is down
+STOP_WAIT_MAX_S = 45.0  # wait for the old process to stop while it still fails its probes; else `STOP_WAIT_S`
+PROBATION_MAX_S = 900.0  # time after the warm-up at which an undecided probation ends without a verdict
 _IN_DOUBT = (ProbationResult.FAILED, ProbationResult.DOUBTFUL, ProbationResult.RARELY_BAD)
 
 
@@ -112,7 +116,7 @@ class RepairStages:
         return may_be_open and drained_s < candidate.repair.requests_timeout_s
 
     def _awaits_peers(self, candidate: RepairCandidate, drained_s: float) -> bool:
-        """Whether a shared cause may still show. That of a server with its own drain would have shown before it."""
+        """Whether to wait for a shared cause to show at the peers. Before a drain for the repair alone, it had time."""
         if candidate.has_own_drain:  # it only waits to see whether clients still reach it
             is_sticky = any(map(candidate.view.keeps_clients, candidate.unit))
             return is_sticky and candidate.origin is not Origin.OPERATOR and drained_s < SPREAD_S

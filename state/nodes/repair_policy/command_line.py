@@ -1,4 +1,8 @@
-"""Fills in the placeholders of a repair program, and checks the arguments that result."""
+"""Fills in the placeholders of a repair program, and checks the arguments that result.
+
+Server names come from the balancer, so `is_safe` checks them against an allow-list of characters. That prevents shell
+injection, option injection and path traversal.
+"""
 
 import re
 from typing import NamedTuple

@@ -1,4 +1,8 @@
-"""Finds the servers that one run of a repair program reaches. Together they are the *unit* of a repair."""
+"""Finds the servers that one run of a repair program reaches. Together they are the *unit* of a repair.
+
+Servers belong together if the program's command line is the same for them, as with a reboot of their host. Servers with
+the address of any of these are added, since they are the same process in another service.
+"""
 
 from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence

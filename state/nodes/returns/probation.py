@@ -1,10 +1,10 @@
 """Decides how many requests a node gets on probation, and when its probation ends.
 
-It gets only a part of its usual load, where the balancer supports weights, and more as its requests prove good: see
-`metrics/fleet/probations.py`. Until it has all of them it counts as isolated for the budgets, and gets its full load
-where they would not allow one more isolated node. It also gets its full load if it stays undecided for long, but not
-while anything speaks against it. So does a node that its service needs. The probation continues in all these cases.
-It waits while the balancer has the node down.
+Probation is a slow start after a readmission. The node gets only a part of its usual load, where the balancer supports
+weights, and more as its requests prove good: see `metrics/fleet/probations.py`. Until it has all of them it counts as
+isolated for the budgets, and gets its full load where they would not allow one more isolated node. It also gets its
+full load if it stays undecided for long, but not while anything speaks against it. So does a node that its service
+needs. The probation continues in all these cases. It waits while the balancer has the node down.
 
 A long tick holds many requests, so with such ticks a probation ends once the node is clean with its full load.
 
@@ -29,6 +29,7 @@ from state.nodes.isolation import TICK_MAX_S, IsolationPolicy, ServicePolicies
 from state.nodes.repair import returns as repair_returns
 
 PROBATIONS_MAX = 2.0  # longest time on partial load, as a multiple of the shortest probation
+# Share of its usual load that a node gets with each result.
 EARNED_SHARES = {ProbationResult.RARELY_BAD: 0.5, ProbationResult.MOSTLY_GOOD: 0.5, ProbationResult.PASSED: 1.0}
 _MAY_BE_BAD = (ProbationResult.DOUBTFUL, ProbationResult.RARELY_BAD)
 
@@ -91,27 +92,27 @@ def nodes_with_partial_load(
         now_s: plant time.
         tick_s: length of a tick in plant time.
     """
-    coming = {intent.node for intent in state.intents.values() if intent.kind is IntentKind.RESTORE}
-    coming = {node for node in coming if not state.is_needed(node)}
-    back = {node: record.since_s for node, record in state.nodes.items() if is_unproven(state, node)}
-    if not back or view is None or state.phase in (Phase.PAUSED, Phase.SAFE_MODE):  # in which nothing is changed
-        return frozenset(coming | back.keys())
-    for part in parts(view, back):
+    partly_loaded = {intent.node for intent in state.intents.values() if intent.kind is IntentKind.RESTORE}
+    partly_loaded = {node for node in partly_loaded if not state.is_needed(node)}
+    returned_at = {node: record.since_s for node, record in state.nodes.items() if is_unproven(state, node)}
+    if not returned_at or view is None or state.phase in (Phase.PAUSED, Phase.SAFE_MODE):  # in which nothing is changed
+        return frozenset(partly_loaded | returned_at.keys())
+    for part in parts(view, returned_at):
         policy = policies.of(part)
         budget = isolation.budget_state(policy, state, part, assessed=len(view.topology.nodes), at_s=now_s)
         budget.tokens = math.inf
         longest_s = PROBATIONS_MAX * isolation.lasting_ticks(policy.probation_ticks, tick_s) * tick_s
-        for node in sorted(part.recorded or back, key=lambda node: (-back[node], node)):
+        for node in sorted(part.recorded or returned_at, key=lambda node: (-returned_at[node], node)):
             index = view.topology.index.get(node)
             is_down = index is not None and not view.active[index] and not view.is_held_by_others(node)
-            if now_s - back[node] > longest_s and not is_down and not _is_in_doubt(state, view, node):
+            if now_s - returned_at[node] > longest_s and not is_down and not _is_in_doubt(state, view, node):
                 continue
             if index is None or not view.active[index]:  # it is on probation when it is back
-                coming.add(node)
+                partly_loaded.add(node)
             elif guards.forbid_isolation(policy, budget, index) is None:
                 budget.add_isolated(index)
-                coming.add(node)
-    return frozenset(coming)
+                partly_loaded.add(node)
+    return frozenset(partly_loaded)
 
 
 def earned_shares(state: DurableState, with_partial_load: Iterable[NodeId]) -> dict[NodeId, float]:
@@ -124,7 +125,7 @@ def earned_shares(state: DurableState, with_partial_load: Iterable[NodeId]) -> d
 
 
 def is_unproven(state: DurableState, node: NodeId) -> bool:
-    """Whether a node is on probation after a drain, can be spared, and has not shown its health; a reduced node has."""
+    """Whether a node on probation after a drain has yet to earn its full load, and its service can spare it."""
     if not state.is_on_probation(node) or state.is_needed(node):
         return False
     record = state.nodes[node]

@@ -1,5 +1,9 @@
 """Decides when isolated nodes return, and which records are kept of them afterwards.
 
+The cycle is that of a circuit breaker: a node stays out for a back-off, and then gets trial traffic on probation. An
+isolation is a lease, which is renewed here while the node must stay out. Time in good health forgives a node's
+*offences* (recent isolations) one by one. A node is *clean* while its outlier score is below the readmission threshold.
+
 A node returns once it is clean and its back-off is over. At the end of a storm, a trial or a pause many nodes may
 become ready together, so one returns at a time, the healthiest first, at the rate of isolations, and none while there
 are more problems than when the last node returned.
