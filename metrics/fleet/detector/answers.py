@@ -1,4 +1,12 @@
-"""Weighs the counts of answers: too many bad ones by a binomial test, and too few by a Poisson test."""
+"""Computes the evidence that a server gives too many bad answers, or too few answers at all.
+
+`BadAnswers` uses a binomial log-likelihood ratio: the share of bad requests that a healthy server may have, against a
+fault that also spoils the part `size` of the other requests. `MissingAnswers` uses a Poisson log-likelihood ratio: the
+expected rate of answers, against a rate that is lower by the part `size`.
+
+The ratios are in nats (natural logarithms), for H hypotheses and N servers. `scores.py` adds them up over time. A
+server's *past* is an exponentially weighted sum of its earlier intervals.
+"""
 
 import numpy as np
 
@@ -11,8 +19,8 @@ from metrics.fleet.statistics import TINY, sum_of_others
 from metrics.observation import Bools, Floats, Indices
 from metrics.small_arrays import has_all, has_any
 
-INDEPENDENT_PER_S = 16.0  # requests of a server that count as evidence: those of a burst may have one cause
-ALIKE_SHARE = 0.05  # by which a server may exceed its peers, and still count as one that has been like them
+INDEPENDENT_PER_S = 16.0  # the most requests a second that count as evidence, since a burst may have one cause
+ALIKE_SHARE = 0.05  # the most that a server's share of bad requests may exceed its peers' and count as alike
 ANSWERS_SHARE_MIN = 0.9  # the part of its usual answers that a server may get without a fault
 
 _IS_REJECTION = np.array([symptom.is_rejection for symptom in Symptom])
@@ -23,7 +31,7 @@ class BadAnswers(PerServerArrays):
     """Tests the share of requests with a symptom.
 
     Attributes:
-        was_alike: bool[len(Symptom), N], whether a server has ever been seen with as few as its peers.
+        was_alike: bool[len(Symptom), N], whether a server's share with each symptom has ever been close to its peers'.
     """
 
     def __init__(self) -> None:
@@ -34,7 +42,8 @@ class BadAnswers(PerServerArrays):
     def evidence(self, hypotheses: Hypotheses, compared: Comparison, seconds: float, is_new: Bools) -> Floats:
         """float64[TESTS, H, N], in nats: against the peers alone, and against these and the server's own past."""
         surplus = np.maximum(self._surplus, 0.0)
-        habit = (surplus + np.sqrt(surplus) + 0.5) / (self._requests + 0.5)  # in doubt, it has always had them
+        # Its usual share of bad requests above the peers', plus one Poisson standard deviation. Without a past it is 1.
+        habit = (surplus + np.sqrt(surplus) + 0.5) / (self._requests + 0.5)
         self.was_alike |= (habit <= ALIKE_SHARE) & (self._requests >= PRESENT_REQUESTS)
         requests_per_cause = np.maximum(compared.requests / (INDEPENDENT_PER_S * seconds), 1.0)
         bad = compared.bad.take(hypotheses.symptom, axis=0)
@@ -46,7 +55,7 @@ class BadAnswers(PerServerArrays):
         peers_share = compared.peers_share + compared.share_doubt
         has_habit = _MAY_BE_USUAL & ~self.was_alike & ~is_new
         usual_share = by_test(against_peers=peers_share, against_own_past=peers_share + habit * has_habit)
-        rows, servers = (bad != 0.0).nonzero()  # few of all
+        rows, servers = (bad != 0.0).nonzero()  # usually only a few
         usual_share = usual_share[:, hypotheses.symptom[rows], servers]
         healthy_share = np.minimum(hypotheses.times.take(rows) * usual_share + hypotheses.more.take(rows), 1.0)
         nats_per_bad = np.minimum(np.log1p(hypotheses.size.take(rows) * (1.0 / healthy_share - 1.0)), REQUEST_NATS_MAX)
@@ -61,7 +70,7 @@ class BadAnswers(PerServerArrays):
 
 
 class MissingAnswers(PerServerArrays):
-    """Tests whether a server lacks answers without a symptom. A server that hangs lacks all."""
+    """Tests whether a server gives fewer answers without a symptom than expected. A hung server gives none."""
 
     def __init__(self) -> None:
         self._answers = np.zeros((len(Symptom), 0))  # of its past, without those with each symptom

@@ -2,6 +2,10 @@
 
 Such failures say nothing about any one server, and would hide a smaller fault among them. So they are left out on both
 sides of the comparison: at the server that is judged, and at its peers.
+
+The rule is a heuristic with fixed thresholds. A route or client fails everywhere if a large share of its requests fail,
+at two or more servers, and few of its requests go to *spared* servers, where it hardly fails. The rest of the group's
+traffic must fail at most half as often.
 """
 
 import numpy as np
@@ -11,11 +15,11 @@ from metrics.fleet.statistics import TINY
 from metrics.observation import Bools, Floats, Indices
 
 FAILURES = slice(Symptom.ERRORS, Symptom.GIVEN_UP + 1)  # the symptoms that count as failed
-FAILED_MIN = 4.0  # requests of a route or client
-FAILED_SHARE = 0.4  # of its requests
+FAILED_MIN = 4.0  # the fewest failed requests of such a route or client
+FAILED_SHARE = 0.4  # the lowest share of its requests that fail
 SPARED_PART = 0.25  # a server is spared if its share of failures is below this part of the common one
-SPARED_SHARE = 0.2  # of the requests may go to such servers by chance
-OTHERS_SHARE = 0.1  # of a group's requests must be others, with at most half the share of failures
+SPARED_SHARE = 0.2  # spared servers must get less than this share of its requests
+OTHERS_SHARE = 0.1  # the lowest share of the group's requests that belongs to other routes or clients
 
 
 def fails_everywhere(cause: Indices, group: Indices, failed: Floats, requests: Floats) -> Bools:

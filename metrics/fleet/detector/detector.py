@@ -1,16 +1,20 @@
-"""Finds the servers that are worse than their peers, interval by interval. It has no clock, and knows no source.
+"""Finds the servers that are worse than their peers, by CUSUM tests (Page 1954) on intervals of their requests.
 
-1. Reference. Each server is compared with the peers that run beside it, on the same routes (`references.py`).
-2. Evidence. Each interval speaks for or against each hypothesis (`hypotheses.py`). The tests are in `answers.py`,
-   `durations.py` and `stops.py`.
-3. Proof. A sequential test adds that up (`scores.py`). A low score makes a server suspect, a high one proves its
-   fault, and a falling one ends it.
-4. Change. A second score counts only what is also worse than the server's own past. Without that proof, the server has
-   an excuse for slowness and rejections. A start (`warm_ups.py`) or a sticky client may be an excuse too.
-5. Trust. The more suspect a server is, the less it counts as a peer, and the less its past learns.
+1. Reference. Each server is compared with its running peers, on the same routes (`references.py`).
+2. Evidence. Each interval gives a log-likelihood ratio, in nats, for each fault in `hypotheses.py`. It is binomial or
+   Poisson for counts (`answers.py`, `stops.py`), and Gaussian for the logarithms of durations (`durations.py`).
+3. Proof. A CUSUM *score* adds up these ratios (`scores.py`). An *attempt* lasts while the score is above 0. A moderate
+   score makes a server suspect, a high one *proves* its fault, and a falling one ends the fault.
+4. Change. A second score counts only what is also worse than the server's own past. Without that proof, slowness and
+   rejections have an *excuse*: a reason why they may be no fault. A start (`warm_ups.py`) or a sticky client may be
+   an excuse too.
+5. Trust. A logistic function of a server's highest score lowers its weight as a peer, and the learning of its past.
 
-Slowness must outlast a busy period, which takes a multiple of the time that its requests wait. A share of bad requests
-must also be clearly above the peers' over the whole attempt. Else a fault of all servers would accuse the first one.
+Two more conditions prevent false alarms. Slowness must last longer than a queue can by chance, which is a multiple of
+the request duration. A share of bad requests must also exceed the peers' over the whole attempt, by a two-sample
+binomial likelihood-ratio test (G-test). Otherwise a fault of all servers would be blamed on the first to show it.
+
+The detector has no clock, and does not know the source of its data.
 """
 
 from collections.abc import Iterable
@@ -46,11 +50,11 @@ from metrics.observation import Bools, Floats, Indices, PerNode
 from metrics.small_arrays import has_any
 
 LEARNING_NATS = 2.0  # the score at which the past of a server learns half as fast
-TRUST_MIN = 1e-3  # if all peers are suspect, they are still the reference
-SAME_TIME_NATS = 8.0  # the evidence that a server's share of bad requests differs from its peers' in the same time
+TRUST_MIN = 1e-3  # the lowest weight of a peer, so that there is a reference even if all peers are suspect
+SAME_TIME_NATS = 8.0  # the threshold of the two-sample test between a server and its peers
 BACKLOG_DURATIONS = 3.0  # how long a backlog may last, in multiples of its requests' duration
-BUSY_PERIOD_DURATIONS = 20.0  # how long a queue may last by chance, in the same unit
-BUSY_MAX_S = 300.0
+BUSY_PERIOD_DURATIONS = 20.0  # how long a queue may last by chance, in multiples of its requests' duration
+BUSY_MAX_S = 300.0  # the upper limit of both of these times
 LATE_MAX_S = 20.0  # the longest busy period for late requests, if long requests are known not to block a server
 STOP_MAX_S = 8.0  # how long some long requests may keep all workers of a server busy
 
@@ -419,7 +423,7 @@ def _within_score_against_peers(nats: Floats, scores: Floats) -> Floats:
 
 
 def _weight_if_below(limit: float, nats: Floats) -> Floats:
-    """float64[N], near 1 for a server whose scores, float64[H, N], are all below the limit; else near 0."""
+    """float64[N], a logistic weight: near 1 if all of a server's scores, float64[H, N], are below the limit."""
     return np.asarray(1.0 / (1.0 + np.exp(nats.max(axis=0) - limit)))
 
 

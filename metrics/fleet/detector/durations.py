@@ -1,8 +1,14 @@
-"""Weighs the lag of each server behind its peers, which is taken as normally distributed.
+"""Computes the evidence that a server is slower than its peers, as a Gaussian log-likelihood ratio in nats.
 
-Its variance is measured at the peers: from one interval to the next, and over `WANDER_S`. The latter is far larger
-where queues build up and drain, so requests count for less there. Real lags have a heavier tail. That is left out of
-the variance, and limits the evidence instead: the more often the peers have a slow interval, the less one counts.
+A server's *lag* is the mean logarithm of its durations minus that of its peers. The test is for a shift of the mean lag
+by the logarithm of the hypothesis' factor. The server's *habit*, its exponentially weighted mean lag in the past, is
+allowed for.
+
+The variance is the median of the peers' variances. Each is measured from one interval to the next and over `WANDER_S`,
+and the larger one counts. The second is far larger where queues build up and drain, which correlates the intervals.
+
+Real lags have a heavier tail than a normal distribution. So outliers are clipped in the variance, and a heuristic caps
+the evidence instead: the more often the peers have a slow interval, the less one counts.
 """
 
 import numpy as np
@@ -16,15 +22,15 @@ from metrics.fleet.statistics import TINY, middle_of_others, sum_of_others
 from metrics.observation import Bools, Floats, Indices
 from metrics.small_arrays import clipped, has_any
 
-HABIT_MAX = np.log(1.5)  # the lag that older hardware explains
-UNEVEN_LAG = 0.2  # that the median of the peers has by chance
-PAST_BENEFIT = 0.12  # so that a change shows from 1.25 times its past on: it must also be behind its peers
-WANDER_S = 20.0
+HABIT_MAX = np.log(1.5)  # the largest lag that older hardware explains
+UNEVEN_LAG = 0.2  # the median lag that the peers may have by chance
+PAST_BENEFIT = 0.12  # added to the lag behind a server's own past, so that a change shows from 1.25 times that past
+WANDER_S = 20.0  # the time constant of the sum of deviations that measures slow drift
 WANDER_MIN = 0.15  # the least variance of the lag in a second, however many requests it has
-PRIOR_INTERVALS = 8.0  # on which a variance must rest, for half of the doubt in it to go
-FAULTY_SHARE = 0.75  # of a slow server's intervals are taken to look slow
+PRIOR_INTERVALS = 8.0  # the number of intervals that halves the prior term of the variance, which begins at 1
+FAULTY_SHARE = 0.75  # the assumed share of a slow server's intervals that look slow
 VARIANCE_MAX = 100.0  # prevents an overflow
-NOISE_DEVIATIONS = 2.0  # by which a duration, or the mean of a server's past, may differ by chance
+NOISE_DEVIATIONS = 2.0  # standard deviations by which a duration, or a server's past mean, may differ by chance
 
 
 class Durations(PerServerArrays):
@@ -48,7 +54,7 @@ class Durations(PerServerArrays):
         self._tail = np.zeros(0)  # the part of these two variances' totals that comes from far outliers
         self._outliers = np.zeros((hypotheses, 0))  # the intervals among those of `_scatter` that spoke for each
         self._lag = np.zeros(0)  # of the latest interval
-        self._waited_s = np.zeros(0)  # since the interval before that had a duration
+        self._waited_s = np.zeros(0)  # since the last interval with a duration
 
     def evidence(
         self, factor: Floats, compared: Comparison, interval: Interval, trust: Floats, is_new: Bools

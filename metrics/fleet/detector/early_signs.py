@@ -1,4 +1,10 @@
-"""Finds the servers that seem to have just begun a large fault, so that they can get fewer requests until the proof."""
+"""Finds the servers that seem to have just begun a large fault, so that they can get fewer requests until the proof.
+
+The rule is a heuristic on the detector's CUSUM scores. A server has an early sign in two cases:
+
+- It became suspect within seconds, and the latest interval supports the largest fault with that symptom.
+- The latest interval alone has enough errors or late requests to make it suspect.
+"""
 
 import numpy as np
 
@@ -7,13 +13,13 @@ from metrics.fleet.detector.interval import Symptom
 from metrics.fleet.detector.scores import AGAINST_OWN_PAST, AGAINST_PEERS, SUSPECT_NATS
 from metrics.small_arrays import has_any
 
-SUDDEN_SHARE = 0.3  # of the requests: the smallest fault of which a single reading gives an early sign
-SIGN_BAD_MIN = 2.5  # bad requests of an early sign
-SOON_S = 6.0  # within which its evidence must have come, and its proof may follow
+SUDDEN_SHARE = 0.3  # the smallest fault, as a share of requests, for which one interval can give a sign
+SIGN_BAD_MIN = 2.5  # the fewest bad requests for a sign, except for `Symptom.SLOW`
+SOON_S = 6.0  # the evidence must be younger than this, and a proof of slowness must not need longer
 
 
 def early_signs(detector: Detector, *, may_stall: bool) -> dict[int, Symptom]:
-    """The servers with such a sign in the latest interval. Where servers `may_stall`, late requests are none."""
+    """Return the symptom of each server with an early sign. If servers `may_stall`, late requests are ignored."""
     if not (has_any(detector.is_suspect) or has_any(detector.latest_nats >= SUSPECT_NATS)):
         return {}
     hypotheses = detector.hypotheses

@@ -1,4 +1,8 @@
-"""Lists the faults that the detector looks for. The smaller a fault, the longer it must last."""
+"""Lists the faults that the detector looks for. The smaller a fault, the longer it must last.
+
+Each is the alternative hypothesis of one CUSUM test (`scores.py`). Such a test is tuned to one size of fault, so a
+symptom has a test for each of several sizes.
+"""
 
 import math
 from collections.abc import Iterable
@@ -9,10 +13,9 @@ import numpy as np
 from metrics.fleet.detector.interval import Symptom
 from metrics.observation import Bools, Floats, Indices
 
-# Multiples of the usual duration
-SLOW_TIMES = 1.25  # from which a request or a server is reported as slow
-LATE_TIMES = 4.0  # from which a request has `Symptom.LATE`
-STUCK_TIMES = 12.0  # which a miss of a cache stays below
+SLOW_TIMES = 1.25  # the multiple of the usual duration from which a request or a server is reported as slow
+LATE_TIMES = 4.0  # the multiple from which a request has `Symptom.LATE`
+STUCK_TIMES = 12.0  # the multiple from which a request is stuck: too slow for a cache miss
 
 
 class Hypothesis(NamedTuple):

@@ -1,4 +1,8 @@
-"""Adds the faults that the detector has proven to a signal, in the same way for every source."""
+"""Adds the faults that the detector has proven to a signal, in the same way for every source.
+
+A fault is *proven* once its CUSUM score has passed the threshold (`scores.py`). A signal reports it as an *excess*: the
+server's share of bad requests minus its peers', divided by the tolerated difference `worse_by`. 1 is critical.
+"""
 
 from collections.abc import Mapping
 from dataclasses import replace
@@ -69,7 +73,7 @@ def proven_faults(counts: RequestCounts, proofs: Mapping[int, Proof]) -> ProvenF
 
 
 def since_return(signal: RequestCounts, counts: Counts) -> RequestCounts:
-    """A signal whose faults begin no earlier than a server's return, and its slowness at the end of its warm-up."""
+    """Return the signal with each fault's age cut to the time since the server's return, or since its warm-up."""
     if signal.proven is None:
         return signal
     age_s = np.minimum(signal.proven.age_s, counts.evidence_s)

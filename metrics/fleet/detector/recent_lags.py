@@ -1,4 +1,8 @@
-"""Describes by how much each server has lately been slower than its peers, whether or not that is a fault."""
+"""Describes by how much each server has lately been slower than its peers, whether or not that is a fault.
+
+The figure is the exponentially weighted mean of the *lag*: the logarithm of the ratio of a server's durations to its
+peers'. A z-test tells a real lag from chance. A request is *stuck* if it takes too long for a cache miss.
+"""
 
 import numpy as np
 
@@ -9,20 +13,20 @@ from metrics.fleet.statistics import TINY
 from metrics.observation import Bools, Floats
 from metrics.small_arrays import has_any
 
-RECENT_S = 60.0  # with which the figures of a server fade
-BY_CHANCE = 2.0  # standard deviations of a lag, or stuck requests; a report needs twice as much
+RECENT_S = 60.0  # the time constant of the exponential weights
+BY_CHANCE = 2.0  # the margin for chance, in standard errors of a lag or in stuck requests; a report needs twice that
 STUCK_PER_LAG = 0.15  # the most stuck requests of a cold cache, for each unit of the logarithm of its durations
 
 
 class RecentLags(PerServerArrays):
-    """Fading sums for each of N servers."""
+    """Exponentially weighted sums for each of N servers."""
 
     def __init__(self) -> None:
         self._timed = np.zeros(0)
-        self._lag = np.zeros(0)  # of each of these requests
+        self._lag = np.zeros(0)  # summed over the timed requests
         self._beyond = np.zeros(0)  # the same without the lag that is too small to report
         self._stuck = np.zeros(0)  # requests beyond the peers' share
-        self._precision = np.zeros(0)  # of the mean lag
+        self._precision = np.zeros(0)  # the inverse variance of the mean lag
 
     def add(self, interval: Interval, timed: Floats, lag: Floats, tolerated: Floats, precision: Floats) -> None:
         """Take in the mean `lag` of so many requests, of which a part is always `tolerated`."""

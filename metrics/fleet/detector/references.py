@@ -1,7 +1,11 @@
 """Compares each server's requests with those of its peers and of its own past, route by route.
 
-There are two memories of each server and route, which fade: the *present* and the *past*. The requests of a server on
-all routes together are remembered as those of `NO_ROUTE`. A peer counts as far as it is trusted to be healthy.
+The comparison is stratified by route (indirect standardisation): the peers' figures on each route are weighted by the
+server's own requests, so another mix of routes does not look like a fault. Durations are compared by their mean
+logarithm. Each peer is weighted by its *trust*, which falls as it becomes suspect.
+
+Each pair of a server and a route has two *memories*, which are exponentially weighted sums: a short one, the *present*,
+and a long one, the *past*. A server's totals over all routes are stored under `NO_ROUTE`.
 """
 
 import copy
@@ -16,23 +20,19 @@ from metrics.fleet.statistics import TINY
 from metrics.observation import Bools, Floats, Indices
 from metrics.small_arrays import clipped, has_any
 
-# The past of a server has at least this time, and so many requests.
-PAST_S = 600.0
-PAST_REQUESTS = 100.0
-PRESENT_REQUESTS = 32.0  # of a route: enough for a mean, and few enough to follow a change of all servers
-# A route on which a server has had so many requests only counts in full if its peers have had this part of them.
-OWN_ROUTE_REQUESTS = 3.0
-PEERS_PART = 0.1
-DURATION_OFFSET_SHARE = (
-    0.05  # of the service's typical duration, which is added to all so that trivial routes do not count
-)
-LAG_MAX = np.log(25.0)  # one timeout must not outweigh many ordinary answers
-WEIGHT_MIN = 1e-4  # of requests, below which a memory has faded
+PAST_S = 600.0  # the shortest time constant of the past
+PAST_REQUESTS = 100.0  # the fewest requests of an average server in that time constant; light traffic lengthens it
+PRESENT_REQUESTS = 32.0  # a route's requests in the present: enough for a mean, few enough to follow a change
+OWN_ROUTE_REQUESTS = 3.0  # a server's requests on a route, from which `PEERS_PART` applies
+PEERS_PART = 0.1  # a route counts in full only if the peers have had this part of the server's requests on it
+# The slack: this share of the typical duration is added to all, so trivial routes do not count.
+DURATION_OFFSET_SHARE = 0.05
+LAG_MAX = np.log(25.0)  # clips a lag, so that one timeout does not outweigh many ordinary answers
+WEIGHT_MIN = 1e-4  # the weight, in requests, below which a memory counts as empty
 _LOG_SLACK = np.log(DURATION_OFFSET_SHARE)
-_BITS = 21  # of a key, for each of the group, the route and the server
-# The first axis of the memories.
-_PRESENT = 0
-_PAST = 1
+_BITS = 21  # the width of each field of a cell's key: group, route and server
+_PRESENT = 0  # the index of the present on the first axis of the memories
+_PAST = 1  # the index of the past
 _DURATIONS = slice(Sum.TIMED, None)
 
 
@@ -327,4 +327,5 @@ def _levels(durations: Floats) -> Floats:
 
 
 def _with_slack(levels: Floats, slack: Floats) -> Floats:
+    """Return the levels after `slack` is added to the durations that they stand for."""
     return np.asarray(np.log(np.exp(levels) + slack))

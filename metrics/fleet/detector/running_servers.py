@@ -1,6 +1,7 @@
-"""Tells the servers that run from those that have left, by their requests alone, since not every source knows more.
+"""Infers from request counts which servers have left, since not every source reports that.
 
-A server that has left is no peer: neither its speed nor its errors say what may be expected of the next release.
+The rule is a timeout: a server has left if it has had no request for `PAUSE_S`, while an average peer had `MISSED_MIN`.
+It is then no peer, since neither its speed nor its errors say what may be expected of the next release.
 """
 
 import numpy as np
@@ -11,7 +12,7 @@ from metrics.fleet.statistics import group_sizes, sum_of_others
 from metrics.observation import Bools, Floats, Indices
 from metrics.small_arrays import has_all, has_any
 
-ALONE_REQUESTS = 4.0  # one fewer than a proof takes
+ALONE_REQUESTS = 4.0  # the missed requests from which a peer may have left; one fewer than a proof takes
 
 
 class RunningServers(PerServerArrays):

@@ -1,8 +1,9 @@
-"""Adds up the evidence for each hypothesis against each server, by Page's sequential test (CUSUM).
+"""Adds up the evidence for each hypothesis against each server, by the CUSUM test (Page 1954).
 
-A score is the logarithm of the odds of a fault, apart from a constant. It never falls below 0, where a new *attempt*
-begins. A healthy server reaches x nats in at most one of eˣ attempts, if its intervals are independent. Real ones are
-not, so a fault must also last.
+The evidence of an interval is a log-likelihood ratio in *nats* (natural logarithms). A *score* is the running sum of
+these ratios, kept between 0 and `SCORE_MAX`. An *attempt* is a run of the score above 0. A healthy server reaches x
+nats in at most one of eˣ attempts, if its intervals are independent. Real ones are not, so a fault is only *proven* if
+it also lasts for a minimum time.
 """
 
 from typing import NamedTuple
@@ -20,12 +21,12 @@ AGAINST_PEERS = 0  # the server is worse than its peers
 AGAINST_OWN_PAST = 1  # it is worse than its peers, and also worse than it used to be
 TESTS = 2
 
-SCORE_MAX = 16.0  # so that a score falls soon after its fault
-PROOF_NATS = 14.0  # one of 1.2 million attempts
-SHOWING_NATS = 11.0  # above which a proven fault is acted on; a single good interval is not enough to doubt it
-SUSPECT_NATS = 7.0  # from which a server may be reported, and counts half as a peer
-SIGN_NATS = 6.0  # from which a fault is possible. A proven one is over when its score has fallen back to this
-REQUEST_NATS_MAX = 3.1  # so that a proof takes five requests
+SCORE_MAX = 16.0  # caps a score, so that it falls soon after its fault has ended
+PROOF_NATS = 14.0  # the score that proves a fault: at most one false alarm in 1.2 million attempts
+SHOWING_NATS = 11.0  # the score above which a proven fault is acted on; one good interval does not end that
+SUSPECT_NATS = 7.0  # the score from which a server may be reported, and counts half as a peer
+SIGN_NATS = 6.0  # the score from which a fault is possible; a proven fault ends when its score falls to it
+REQUEST_NATS_MAX = 3.1  # the most evidence from one request, so that a proof takes five
 
 
 def by_test(*, against_peers: Floats, against_own_past: Floats) -> Floats:
@@ -88,7 +89,7 @@ class Scores(PerServerArrays):
         """Take in an interval, and return the attempts that are now strong and long enough for a proof."""
         goes_on = self.nats > 0.0
         rises = evidence.nats > 0.0
-        step_max = PROOF_NATS / (self._hypotheses.intervals_min - 0.5)  # so many suffice, and one fewer does not
+        step_max = PROOF_NATS / (self._hypotheses.intervals_min - 0.5)  # a proof takes `intervals_min` steps
         steps = np.minimum(np.maximum(evidence.nats, -step_max), step_max)
         self.nats = accumulated(self.nats, steps, SCORE_MAX)
 

@@ -46,7 +46,7 @@ class PerServerArrays:
 
 
 class FadingMean(PerServerArrays):
-    """A weighted mean for each server, in which older values count less."""
+    """An exponentially weighted mean for each server. The caller sets the decay through `fade`."""
 
     def __init__(self) -> None:
         self.total = np.zeros(0)

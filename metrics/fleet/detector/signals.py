@@ -1,6 +1,7 @@
-"""Shared code for turning the detector's verdicts into signals.
+"""Defines the names, limits and texts of the signals that logs and counters build from the detector's verdicts.
 
-Windows of counts stay beside the detector. They show that a server is healthy, and whether an action has helped.
+A *signal* has the bad and the total requests of each server in sliding windows. These show that a server is healthy,
+and whether an action has helped. Its *excess* says how bad a server is: 1 is critical, and takes the detector's proof.
 """
 
 from collections.abc import Iterable, Sequence
@@ -19,11 +20,11 @@ SLOW = "slow"
 REJECTED = "rejected"
 SLOW_REQUESTS = "slow requests"  # the name of the signal of a log, which counts each of them
 AT_BALANCER = " at the balancer"  # added to the name of a signal of counters, if the metrics have one of that name
-ERRORS_WORSE_BY = 0.02  # of a server's requests may fail or stay unanswered, beyond the share of its peers
-REJECTED_WORSE_BY = 0.1  # of a server's answers may be rejections beyond the usual ones
+ERRORS_WORSE_BY = 0.02  # the tolerated share of failed or unanswered requests, beyond the peers' share
+REJECTED_WORSE_BY = 0.1  # the tolerated share of 3xx and 4xx, beyond the usual share
 UNPROVEN_MAX = 0.99  # the most excess that windows may show without a proof, where 1 is critical
 PROVEN_MIN = 1.5  # the least excess of a proven fault
-PROBATION_SHARE = 0.1  # of its requests, which a server on probation or with a lower weight is taken to get
+PROBATION_SHARE = 0.1  # the assumed share of its usual requests for a server on probation or with a lower weight
 
 
 def signal_of(symptom: Symptom) -> str:
@@ -49,7 +50,7 @@ def problems_of(signals: Iterable[str]) -> set[str]:
 
 
 def unusual_rejections(rejected: Floats, requests: Floats, group: Indices) -> Floats:
-    """The 3xx and 4xx beyond the share that the best quarter of the peers has; all are float64[windows, N]."""
+    """The 3xx and 4xx beyond the lower quartile of the group's shares; all arrays are float64[windows, N]."""
     shares = rejected / np.where(requests > 0.0, requests, np.nan)
     usual = np.nan_to_num([best_quarter(share, group)[group] for share in shares])
     return np.asarray(np.maximum(rejected - usual * requests, 0.0))

@@ -1,7 +1,7 @@
-"""Notices from the requests of a server that it was started, in the same way for counters, logs and tables.
+"""Infers a server's restarts from its requests, in the same way for counters, logs and tables.
 
-A server was started if it gets requests again after a long pause, or if it has refused several in a row. Balancers and
-Prometheus know of further starts. `warm_ups.py` decides how much slowness a start explains.
+The rule is a heuristic: a server was started if it gets requests again after a long pause, or if it has refused several
+in a row. Balancers and Prometheus know of further starts. `warm_ups.py` decides how much slowness a start explains.
 """
 
 import numpy as np
@@ -12,8 +12,8 @@ from metrics.observation import Bools, Floats, Indices, PerNode
 from metrics.small_arrays import has_any
 
 PAUSE_S = 15.0  # the shortest pause that shows a restart
-MISSED_MIN = 12.0  # requests that the server must have missed in it, by its own past and by its peers' traffic
-REFUSED_MIN = 3  # requests in a row that show a restart
+MISSED_MIN = 12.0  # the fewest requests missed in that pause, both by the server's earlier rate and by its peers'
+REFUSED_MIN = 3  # the fewest refused requests in a row that show a restart
 
 
 class Starts(PerServerArrays):

@@ -1,7 +1,9 @@
-"""Weighs the stops of a server: times in which it answers nothing while requests wait, as with a full heap.
+"""Computes the evidence that a server keeps stopping: it answers nothing while requests wait, as with a full heap.
 
 A single stop is no fault, and the good answers between two stops outweigh its late requests. So this test counts the
-stops themselves. It is a Poisson test: each stop speaks for a fault, and the time without one speaks against it.
+stops themselves. The evidence, in nats, approximates a Poisson log-likelihood ratio. Each second subtracts
+`STOPS_PER_S`. Each stop adds the logarithm of a capped ratio: the server's recent stops to `PEERS_TIMES` the median of
+its peers'.
 """
 
 import numpy as np
@@ -13,19 +15,19 @@ from metrics.fleet.detector.server_state import PerServerArrays
 from metrics.fleet.statistics import TINY, middle_of_others
 from metrics.observation import Bools, Floats
 
-STOP_MIN_S = 1.0
-WAITING_MIN = 3  # late requests that show a stop
+STOP_MIN_S = 1.0  # the shortest gap between two answers that can be a stop
+WAITING_MIN = 3  # the fewest late requests that show a stop
 FULL_STOP_S = 2.0  # a shorter stop counts in part
-STOPS_PER_S = 1.0 / 50.0  # of a server with this fault
+STOPS_PER_S = 1.0 / 50.0  # the assumed rate of stops of a server with this fault
 PEERS_TIMES = 2.0  # a healthy server stops at most so many times as often as its peers
-OVER_S = 75.0  # without a stop, after which each second takes a whole nat from the evidence
+OVER_S = 75.0  # after this time without a stop, each interval loses a nat for every second beyond it
 
 
 class Stops(PerServerArrays):
     """The stops of N servers."""
 
     def __init__(self) -> None:
-        self._count = np.zeros(0)  # fades with the past
+        self._count = np.zeros(0)  # the stops, exponentially weighted over `PAST_S`
         self._total_s = np.zeros(0)  # the length of these stops
         self._calm_s = np.zeros(0)  # since the latest one
 

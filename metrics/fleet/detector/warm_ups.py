@@ -1,11 +1,14 @@
 """Decides how much slowness the start of a server explains, in the same way for every source.
 
-1. During its warm-up, a server may be as slow as it likes.
+The rules are heuristics on the server's *age*, the time since its start:
+
+1. During its warm-up, any slowness is excused.
 2. For `TREND_S` more, it may be as slow as a cold cache makes it. That time shows whether it is getting quicker.
 3. Until `SETTLE_S`, it may be slow while it is getting quicker, or as far as a peer was slow at the same age.
 
 A server that is started again before it has become any quicker gets no new warm-up: its age goes on. A start explains
-nothing if the peers were started at the same time. A *lag* is the logarithm of a ratio of durations.
+nothing if the peers were started at the same time. A *lag* is the logarithm of a ratio of durations. "Getting quicker"
+compares the mean lags of two consecutive periods.
 """
 
 import math
@@ -18,18 +21,15 @@ from metrics.fleet.statistics import TINY, group_quantile
 from metrics.observation import Bools, Floats, Indices, PerNode
 from metrics.small_arrays import has_all, has_any, indices_of
 
-WARM_UP_S = 180.0  # if it is neither configured nor known from earlier starts
+WARM_UP_S = 180.0  # the length of a warm-up that is neither configured nor known from earlier starts
 TREND_S = 180.0  # the length of the two periods that are compared
-SETTLE_S = 900.0  # after a start; a server that is slow for longer has a fault
-IMPROVING_LAG_SHARE = (
-    0.8  # a server is getting quicker if at most this part of its extra time remains in the later period
-)
+SETTLE_S = 900.0  # the age from which a start explains no slowness
+IMPROVING_LAG_SHARE = 0.8  # a server is getting quicker if at most this part of its extra time remains
 WARM_LAG_SHARE = 0.5  # it has warmed up if at most this part remains
-# A server is younger with less than this part of an uptime, or so much less.
-YOUNGER_UPTIME_SHARE = 0.75
-LATER_S = 60.0
-AGE_STEP_S = 30.0  # lags are kept by age in these steps, and the present lag fades with this time
-JITTER_S = 2.0  # by which a reported uptime may vary without a start
+YOUNGER_UPTIME_SHARE = 0.75  # a server is younger than the oldest with less than this share of its uptime
+LATER_S = 60.0  # it is also younger if it was started more than this time later
+AGE_STEP_S = 30.0  # the width of the age bins, and the time constant of the present lag
+JITTER_S = 2.0  # how much a reported uptime may vary without a start
 
 _STEPS = round(SETTLE_S / AGE_STEP_S)
 _SLOW_LAG = math.log(SLOW_TIMES)
@@ -45,7 +45,7 @@ class WarmUps(PerServerArrays):
     """Follows the slowness of N servers since their starts.
 
     Attributes:
-        is_warming_up: bool[N], the servers that may be as slow as they like.
+        is_warming_up: bool[N], the servers for which any slowness is excused.
         may_be_cold: bool[N], the servers that are young enough for their start to explain any slowness.
         spent_s: float64[N], the time for which each server had already been slow before its latest start.
     """
@@ -131,6 +131,7 @@ class _LagsByAge(PerServerArrays):
         self._unfiled.add(lag * timed, timed)
 
     def file_by_age(self, is_young: Bools, age_s: Floats) -> None:
+        """Move the lags since the last call into each young server's current age bin."""
         if has_any(is_young):
             servers = indices_of(is_young & (age_s < SETTLE_S))
             steps = (age_s[servers] / AGE_STEP_S).astype(np.intp)

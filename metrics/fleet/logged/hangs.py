@@ -3,10 +3,11 @@
 A request is logged when it ends, so a server that hangs has no lines. Neither has one that gets no requests. A silence
 that the model has proven is a hang only if the balancer should have sent requests, and seems to have done so:
 
-- the balancer says that it deals each request by weight, and the server has been in service with the same weight;
+- the balancer says that it distributes each request by weight, and the server has been in service with the same weight;
 - its last try did not fail, since balancers pause a server after that;
 - the file, socket or pod that had its lines goes on, and no line is known to be missing;
-- its peers did not get its requests instead.
+- its peers did not get its requests instead. A likelihood-ratio test of two Poisson rates (the conditional binomial
+  test) compares their requests before and during the silence.
 
 A hang lasts until the server answers. A server that returns from a hang must answer soon, or it still hangs.
 """
@@ -29,16 +30,15 @@ from metrics.fleet.requests.table import Indices, Integers, Requests
 from metrics.fleet.statistics import sum_of_others
 from metrics.observation import Floats
 
-BEFORE_S = 30.0  # before a silence, in which the usual requests are counted
-PAUSED_S = 2.0  # after a failed try, within which a silence is the balancer's reaction
-LAG_S = 2.0  # by which the lines of a stream may be older than the latest ones
-# Evidence that the peers have not got its requests. Beside many peers that hardly shows. So half of what a hang is
-# expected to give is enough.
+BEFORE_S = 30.0  # the time before a silence in which the usual requests are counted
+PAUSED_S = 2.0  # a silence that begins this soon after a failed try is the balancer's reaction
+LAG_S = 2.0  # how far the lines of a stream may lag behind the latest ones
+# The log-likelihood ratio which shows that the peers did not get the server's requests. Many peers would hardly show
+# the difference, so half of the ratio that is expected from a hang is also enough.
 NOT_MOVED_NATS = 3.5
-# Without an answer after its return, in which it should have got so many.
-RETURN_S = 5.0
-RETURN_REQUESTS = 12.0
-WAITING_S = 10.0  # for which the clients of a server that hangs are taken to wait
+RETURN_S = 5.0  # the shortest time without an answer after which a returned server still hangs
+RETURN_REQUESTS = 12.0  # the fewest requests that it should have got in that time
+WAITING_S = 10.0  # how long the clients of a hung server are assumed to wait
 
 
 class Hangs(PerServerArrays):

@@ -1,7 +1,13 @@
-"""Judges the requests of a live log, reading by reading.
+"""Turns the requests of a live access log into each server's signals and faults, reading by reading.
 
-Only the detector can make a server bad. Windows of counts are kept beside it: they show that a server is healthy, and
-whether an action has helped.
+Each reading goes to three places:
+
+- `RequestModel` runs the detector, whose CUSUM tests *prove* that a server is worse than its peers.
+- `Hangs` decides which of the servers without log lines hang.
+- Sliding windows count each server's bad and total requests. A *signal* is one such pair of counts.
+
+Only a proven fault makes a server bad. The windows show that a server is healthy, and whether an action has helped.
+A *try* is one attempt of a request at one server.
 """
 
 import math
@@ -42,7 +48,7 @@ from metrics.kpi import ERROR_RATIO, SLOW_RATIO
 from metrics.observation import Floats, PerNode, ProvenFaults, RequestCounts, ServiceRequests, Traffic
 from metrics.small_arrays import has_all, has_any
 
-TAKEN_OVER = 0.75  # share of a group's requests
+TAKEN_OVER = 0.75  # failing servers have displaced their peers once they get more than this share of a group's tries
 
 _SIGNALS = {
     FaultKind.ERRORS: ERRORS,
@@ -71,9 +77,8 @@ class LogJudge:
         self._open = OpenRequests()
         nothing = np.zeros(0, np.bool_)
         self._servers = LoggedServers((), self._model.group, nothing, nothing, nothing, nothing, nothing, np.zeros(0))
-        self._rejected_s = np.zeros(
-            0
-        )  # when each was last proven to reject requests, or was out or on probation for that
+        # When each server was last proven to reject requests, or was out or on probation for that.
+        self._rejected_s = np.zeros(0)
         self._isolated_s = np.zeros(0)  # when each was last out or on probation
         self._faults: list[Fault] = []
         self._suspects: Mapping[int, Suspect] = {}
@@ -281,7 +286,7 @@ class LogJudge:
             self._rejected_s = rearranged(self._rejected_s, positions, -math.inf)
             self._isolated_s = rearranged(self._isolated_s, positions, -math.inf)
             was_serving = rearranged(was_serving, positions, new=False)
-        # What was found to be a fault is no excuse, also if it began before this process did.
+        # An isolated server's fault must not pass for its usual behaviour, even if it began before this process.
         self._model.detector.expect_alike(servers.isolated | servers.partly)
         self._model.acquit(np.flatnonzero(was_serving != servers.serving))
         self._model.pauses.starts.explain_pause(~was_serving | ~servers.serving | servers.partly)
@@ -307,7 +312,7 @@ class LogJudge:
         return RequestSample(*self._model.latest.of_server(server), fault)
 
     def _without_single_clients(self, counts: RequestCounts) -> RequestCounts:
-        """A signal by which no single client decides the probation of a server."""
+        """Subtract the bad requests of single clients at recently isolated servers, so none decides a probation."""
         by_client = self.windows[:, Tally.SLOW_BY_CLIENT if counts.kpi == SLOW_RATIO else Tally.FAILED_BY_CLIENT]
         on_probation = self._isolated_s >= self._at_s - DURATION_MAX_WINDOWS * WINDOWS_S[-1]
         return changed(counts, bad=np.maximum(counts.bad - by_client * on_probation, 0.0))

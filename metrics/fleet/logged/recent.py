@@ -1,4 +1,7 @@
-"""Counts the logged requests of each server, and derives its work from them."""
+"""Counts each server's logged requests by outcome, and reconstructs how many it had open at each second.
+
+A request was open from its logged end minus its duration until that end. A *try* is one attempt at one server.
+"""
 
 from enum import IntEnum
 
@@ -10,12 +13,12 @@ from metrics.fleet.requests.table import NO_ANSWER, Answer, Bools, Indices, Requ
 from metrics.observation import Floats
 from metrics.small_arrays import clipped, has_any
 
-JITTER_S = 0.5  # by which a reading may be early or late
+JITTER_S = 0.5  # how early or late a reading may be
 SUMMED_S = tuple(window_s - JITTER_S for window_s in WINDOWS_S)  # the readings that are younger are in each window
-OPEN_DELAY_S = 10  # after which nearly all requests that were open at an instant have been logged
+OPEN_DELAY_S = 10  # the time after an instant by which nearly all requests that were open then have been logged
 PROMPT_MIN = 10  # quick answers in the shortest window that show that a server has no queue
 PROMPT_SHARE = 0.75  # share of its requests that such a server answers quickly
-_GOLDEN = (5.0**0.5 - 1.0) / 2.0
+_GOLDEN = (5.0**0.5 - 1.0) / 2.0  # its multiples modulo 1 spread evenly (a low-discrepancy sequence)
 
 
 class Tally(IntEnum):
@@ -23,14 +26,14 @@ class Tally(IntEnum):
 
     TRIES = 0
     ERRORS = 1  # 5xx, and tries without a valid answer
-    FAILED = 2  # the latter alone
+    FAILED = 2  # only the tries without a valid answer
     GIVEN_UP = 3
     REJECTED = 4  # redirects and 4xx
     SLOW = 5  # clearly slower than the peers' on the same route
     BUSY_S = 6  # the sum of all durations, but for those of WebSockets
     MISSING = 7  # the estimated requests that a silent server has got
     FAILED_BY_CLIENT = 8  # bad answers of any kind that a single client may have caused
-    SLOW_BY_CLIENT = 9
+    SLOW_BY_CLIENT = 9  # slow answers that a single client may have caused
     QUICK = 10  # good answers that were timed, and not clearly slower than the peers'
     DECLINED = 11  # 4xx after which the balancer asked another server, as for a file that this one lacks
 
@@ -100,11 +103,12 @@ class OpenRequests:
         self._at_s = int(at_s)
         self._open = np.concatenate([np.zeros((passed, servers)), self._open[: instants - passed]])
         end_s = requests.at_s
-        if not has_any(end_s % 1.0):  # every request would seem to end at an instant
+        if not has_any(end_s % 1.0):  # the log has whole seconds, so spread the ends over each second
             end_s = end_s + np.arange(1, len(end_s) + 1) * _GOLDEN % 1.0
         took_s = np.fmax(requests.took_ms, 0.0) / 1000.0 * (answers_of(requests.status) != Answer.UPGRADED)
         ages = self._at_s - end_s, self._at_s - end_s + took_s
         first, end = (clipped(np.ceil(age), 0, instants).astype(np.intp) * servers + requests.server for age in ages)
+        # A difference array: +1 at the latest instant of each request, and -1 past its earliest one.
         changes = np.bincount(first, minlength=(instants + 1) * servers)
         changes -= np.bincount(end, minlength=(instants + 1) * servers)
         self._open += changes.reshape(instants + 1, servers).cumsum(axis=0)[:-1]

@@ -13,8 +13,8 @@ class LoggedServers(NamedTuple):
     keys: Sequence[Hashable]  # a server with another key is another machine
     group: Integers  # equal for peers
     serving: Bools  # it gets new requests
-    isolated: Bools  # by this controller
+    isolated: Bools  # this controller has isolated it
     partly: Bools  # it gets a part of its requests
     keeps_clients: Bools  # it may get no requests although it serves, as with a hash
-    gets_turns: Bools  # the balancer is known to deal each single request by weight
+    gets_turns: Bools  # the balancer is known to distribute each single request by weight
     weight: Floats

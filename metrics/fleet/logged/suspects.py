@@ -1,6 +1,9 @@
 """Finds the servers whose bad requests are too few for a drain, since the balancer avoids them or retries hide them.
 
 The detector suspects them, but has no proof. A suspect is reported and never drained: its users hardly notice it.
+
+A heuristic selects two kinds among the detector's suspects: a server with a low but steady rate of errors, and a
+*starved* server with failed or late requests. A starved server gets far fewer requests than its weight should give it.
 """
 
 import math
@@ -21,9 +24,10 @@ from metrics.number_text import percent
 from metrics.observation import Floats
 from metrics.small_arrays import has_any
 
-STARVED_SHARE = 0.25  # of the requests that its weight stands for
-SPREAD_S = 5.0  # for which the evidence must have grown, so that it is no single hiccup
-RARE_MIN = 5  # errors of a server that has its usual share of the requests
+STARVED_SHARE = 0.25  # a server is starved with at most this share of the requests that its weight should give it
+SPREAD_S = 5.0  # how long the evidence against a starved server must have grown, so that it is no single hiccup
+RARE_MIN = 5  # the fewest errors for which a low rate of errors is reported
+# The symptoms for which a starved server is reported.
 _OF_STARVED = (Symptom.ERRORS, Symptom.REFUSED, Symptom.GIVEN_UP, Symptom.LATE)
 
 

@@ -1,4 +1,11 @@
-"""Finds the bad requests that a single client may have caused, so that no client decides what happens to a server."""
+"""Finds the bad requests that a single client may have caused, so that no client decides what happens to a server.
+
+There are two heuristics, and each is applied to clients and to their networks (a *sender* is either):
+
+- `RepeatedClients`: a bad request has the same sender as one of the server's last two with that symptom. A sender with
+  a large share of the peers' traffic is exempt, since it is probably a proxy.
+- `common_failures`: the sender's requests fail at all servers.
+"""
 
 import numpy as np
 
@@ -19,8 +26,8 @@ from metrics.fleet.requests.table import (
 )
 from metrics.small_arrays import has_all, indices_of
 
-PROXY_SHARE = 0.25  # of the peers' requests, from which a client stands for many, like a proxy or a load test
-PROXY_SAMPLE = 16  # requests of each peer that show this
+PROXY_SHARE = 0.25  # a sender with this share of the peers' requests stands for many, like a proxy or a load test
+PROXY_SAMPLE = 16  # the number of each peer's requests from which that share is estimated
 
 
 class RepeatedClients(PerServerArrays):
@@ -30,7 +37,7 @@ class RepeatedClients(PerServerArrays):
         self._clients = np.zeros((2, len(Symptom), 0), np.int64)
 
     def among(self, requests: Requests, symptom: Integers, group: Indices, latest: LatestRequests) -> Bools:
-        """The requests that have the client or the network of one of these two, and that of no proxy.
+        """Return which bad requests repeat the sender of one of the last two, unless that sender is a proxy.
 
         `symptom` is negative for a good request. The requests are in the order of time, and already in `latest`.
         """
@@ -104,7 +111,7 @@ def _is_proxy(sender: Integers, server: Integers, group: Indices, latest: Latest
     peers = indices_of(np.bincount(group[server], minlength=group.max() + 1)[group])
     sample = latest.client[:PROXY_SAMPLE]
     sizes = np.minimum(latest.count, PROXY_SAMPLE)
-    salt = group.astype(np.int64) * 0x1E3779B97F4A7C15  # it overflows, and mixes the bits
+    salt = group.astype(np.int64) * 0x1E3779B97F4A7C15  # a multiplicative hash keeps the groups apart
     in_group = _occurrences(sender ^ salt[server], (sample.take(peers, axis=1) & bits) ^ salt[peers])
     at_peers = in_group - ((sample.take(server, axis=1) & bits) == sender).sum(axis=0)
     peers_requests = (np.bincount(group, sizes)[group] - sizes)[server]

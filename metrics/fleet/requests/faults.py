@@ -1,4 +1,4 @@
-"""Describes a proven fault of a server by its requests."""
+"""Defines `Fault`, the record of a fault that the detector has proven from logged requests, and formats it as text."""
 
 import math
 from dataclasses import dataclass
@@ -14,7 +14,7 @@ from metrics.number_text import percent, quantity
 from metrics.time_text import duration
 
 ALL_ROUTES = NO_ROUTE
-SLOW_WORSE_BY = 0.1  # of a server's requests may be slow, beyond the share of its peers
+SLOW_WORSE_BY = 0.1  # the tolerated share of slow requests, beyond the peers' share
 
 
 class FaultKind(StrEnum):
@@ -89,7 +89,7 @@ class Fault:
         share, peers_share: of bad requests.
         took_ms, peers_ms: the median duration, for a slow tail that of the slow requests; NaN if it is unknown.
         route: the route that has nearly all bad requests, to which shares and durations then refer; or `ALL_ROUTES`.
-        excuse: why the server differs from its peers although it has not changed; None if it has.
+        excuse: why the difference from its peers may be no fault of the server; None if it is one.
         stop_s: the usual length of the server's stops, if these are the fault; else 0.
     """
 

@@ -1,4 +1,8 @@
-"""Keeps the latest requests of each server, as a sample for the questions that sums cannot answer."""
+"""Keeps the latest requests of each server in a ring buffer, for the questions that sums cannot answer.
+
+Threshold rules on this sample say whether a server's next answer is overdue, which route has its bad requests, and
+whether a fault hits many clients. The sample also gives the shares and median durations that describe a fault.
+"""
 
 import math
 from typing import Any
@@ -14,14 +18,13 @@ from metrics.fleet.requests.table import UNKNOWN_CLIENT, Bools, ByServer, Indice
 from metrics.observation import Floats
 from metrics.small_arrays import has_any, indices_of
 
-REQUESTS_KEPT = 64  # requests of each server
-KNOWN_REQUESTS = 32  # of a server, which show how often it gets one
-CLIENTS_MIN = 3  # a fault must hit so many clients
-OCCUPYING_TIMES = 1.5  # the mean duration, from which a client's requests may be what the others wait for
-OVERDUE_TIMES = 4.0  # its longest pause and its longest request, after which the answer of a server is overdue
-# A route is named if it has most bad requests, but not most of all.
-ROUTE_BAD_SHARE = 0.8
-ROUTE_SHARE_MAX = 0.6
+REQUESTS_KEPT = 64  # the size of each server's ring buffer
+KNOWN_REQUESTS = 32  # the number of requests from which a server's usual rate counts as known
+CLIENTS_MIN = 3  # the fewest clients that count as many
+OCCUPYING_TIMES = 1.5  # a client may hold up the others if its mean duration exceeds this multiple of theirs
+OVERDUE_TIMES = 4.0  # an answer is overdue after this multiple of the server's longest recent gap or request
+ROUTE_BAD_SHARE = 0.8  # a fault names a route only if that has at least this share of the bad requests
+ROUTE_SHARE_MAX = 0.6  # the highest share of all requests that such a route may have
 
 
 class LatestRequests(PerServerArrays):
@@ -66,7 +69,7 @@ class LatestRequests(PerServerArrays):
         return Requests(at_s, np.full(len(rows), server), route, status, took_ms, no_clients), symptoms
 
     def overdue(self, at_s: float, servers: Bools, group: Indices) -> Bools:
-        """Which of these servers have not answered for much longer than ever lately, bool[N]."""
+        """bool[N], which of these servers have been silent for far longer than any recent gap or request of theirs."""
         is_overdue = servers & (self.count > KNOWN_REQUESTS) & (at_s - self.last_s >= 1.0)
         if not has_any(is_overdue):
             return is_overdue

@@ -1,4 +1,14 @@
-"""Judges servers by their single requests: adds them up to intervals, and follows the faults in these."""
+"""Feeds single requests to the detector, and tracks each fault that it proves from start to end.
+
+For each interval, `RequestModel.add` does four things:
+
+1. It gives each bad request a *symptom*, by its status or by its duration relative to the usual one on its route.
+2. It marks the bad requests that a single client may have caused (`clients.py`), and finds stops (`pauses.py`).
+3. It sums the requests by server and route for the detector. That runs a CUSUM test for each hypothesis, and *proves*
+   a fault once the score is high enough for long enough.
+4. It opens, extends and closes a `Fault` for each proof. A fault's end is a change-point estimate: the request at which
+   the cumulative sum of bad requests, less a tolerated share, peaks.
+"""
 
 import copy
 from dataclasses import replace
@@ -20,16 +30,15 @@ from metrics.fleet.requests.table import NO_ANSWER, Answer, Bools, ByServer, Ind
 from metrics.observation import Floats, PerNode
 from metrics.small_arrays import has_any, indices_of
 
-CLEARLY_SLOW_TIMES = 2.5  # the peers' usual duration, which few of their own requests exceed
-REFUSED_MS = 1000.0  # a try that fails sooner without an answer found no process
-BAD_GATEWAY = 502  # some logs have that in its place
-WAITED_SHARE_MIN = 0.5  # part of a silence for which the next request must have waited, or the server just got none
-# Requests still show a fault if their share of bad ones exceeds this multiple of the peers', plus that.
-SHOWING_TIMES = 1.4
-SHOWING_MORE = 0.025
+CLEARLY_SLOW_TIMES = 2.5  # a multiple of the peers' usual duration that few of their own requests exceed
+REFUSED_MS = 1000.0  # a try that fails sooner than this without an answer counts as a refused connection
+BAD_GATEWAY = 502  # some logs have this status for a try without an answer
+WAITED_SHARE_MIN = 0.5  # a silence was a hang only if the next request waited for this share of it
+SHOWING_TIMES = 1.4  # a fault goes on while its share of bad requests exceeds this multiple of the peers' share
+SHOWING_MORE = 0.025  # the margin that is added to that limit, as a share of requests
 
-_PAIRS_PER_REQUEST_MAX = 16  # up to which a table of all possible pairs is quicker than sorting
-_GOOD = -1
+_PAIRS_PER_REQUEST_MAX = 16  # up to this density, a table of all possible pairs is quicker than sorting
+_GOOD = -1  # the symptom of a request that has none
 _SYMPTOMS = np.full(len(Answer), _GOOD, np.int8)
 _SYMPTOMS[Answer.REDIRECT : Answer.REJECTED + 1] = range(Symptom.REDIRECTS, Symptom.REJECTED + 1)
 _SYMPTOMS[[Answer.GIVEN_UP, Answer.ERROR]] = Symptom.GIVEN_UP, Symptom.ERRORS
@@ -70,7 +79,7 @@ class RequestModel:
         self._open: dict[tuple[int, Symptom], _OpenFault] = {}
 
     def copy(self) -> RequestModel:
-        """A model that goes on from here by itself."""
+        """Return an independent copy."""
         other = copy.copy(self)
         vars(other).update(
             {name: vars(self)[name].copy() for name in ("detector", "latest", "pauses", "_clients", "_open")}

@@ -1,4 +1,9 @@
-"""Finds the times without an answer between the single requests of each server: its stops, and its restarts."""
+"""Finds each server's stops and restarts from the gaps between its logged requests.
+
+Both rules are heuristics. A *stop* is a freeze, as in a garbage collection: a sudden gap of over `STOP_MIN_S`, followed
+by a burst of late answers that waited through it. A stop does not count if the same client began one of the two before.
+A *restart* is a long gap in which no request waited while the peers had traffic, or a run of refused connections.
+"""
 
 import numpy as np
 
@@ -9,8 +14,8 @@ from metrics.fleet.requests.table import NETWORK_BITS, Bools, ByServer, Indices,
 from metrics.observation import Floats
 from metrics.small_arrays import has_any, indices_of
 
-BRIEF_SHARE = 0.25  # of a stop: the most that the answer before it took, and the least that a request waited in it
-RELEASE_SHARE = 0.5  # of a stop, within which its waiting requests are answered afterwards
+BRIEF_SHARE = 0.25  # as a share of a stop: the longest request just before it, and the shortest wait that counts
+RELEASE_SHARE = 0.5  # the waiting requests must be answered within this share of the stop's length after it
 
 
 class Pauses(PerServerArrays):

@@ -1,4 +1,4 @@
-"""Defines single requests by time, server, route, status and duration."""
+"""Defines `Requests`, a columnar table of single requests, the classes of HTTP status, and helpers to group rows."""
 
 from dataclasses import dataclass, replace
 from enum import IntEnum
@@ -19,11 +19,11 @@ NO_ANSWER = 0  # the status of a try that failed without one
 CLIENT_GAVE_UP = 499  # as nginx logs it
 UPGRADED = 101  # also stands for any other long-lived request that did not fail
 UNKNOWN_CLIENT = 0
-NETWORK_BITS = -1 << 32  # of a client's number, which are equal within its network; 0 if that is unknown
+NETWORK_BITS = -1 << 32  # masks the bits of a client's number that name its network; they are 0 if that is unknown
 
 
 class Answer(IntEnum):
-    """The classes of status. Durations are compared within a class."""
+    """The classes of HTTP status."""
 
     GOOD = 0
     NOT_MODIFIED = 1

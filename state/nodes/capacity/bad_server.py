@@ -1,6 +1,8 @@
 """Estimates what a bad server does to its users, and how many requests each weight brings it.
 
-Its queue is that of a peer in `forecast.py`, with the longer work that Little's law gives for its open requests.
+Exponentially weighted moving averages track its open requests, good answers and errors. Its wait is forecast with the
+peers' queueing models (`forecast.py`), but with a longer service time. Little's law gives that time: busy workers
+divided by good answers a second. A *cost* is a user's wait in seconds, plus a penalty for those who give up.
 """
 
 import math
@@ -14,10 +16,10 @@ from state.nodes.capacity.forecast import Posterior
 from state.nodes.capacity.peers import RETRY_SHARE
 from state.nodes.evidence.workload import EVEN_SHARE_MIN, Work
 
-FAULT_HORIZON_S = 80.0  # for which a fault is expected to last
-REQUESTS_KEPT = 30.0  # by which the server's work is known
-ERRORS_KEPT = 6.0  # by which its share of errors is known
-PULL_MIN = 0.1  # `leastconn` may send it no request for a while, but will again
+FAULT_HORIZON_S = 80.0  # how long a fault is expected to last
+REQUESTS_KEPT = 30.0  # the memory of the averages of its work, in requests
+ERRORS_KEPT = 6.0  # the memory of the average of its error share, in errors
+PULL_MIN = 0.1  # the lowest `pull`: `leastconn` may send it no request for a while, but will again
 
 
 @dataclass(slots=True)
@@ -55,7 +57,7 @@ class BadServer:
 
     @property
     def is_spared(self) -> bool:
-        """Whether it answers, but its balancer sends it fewer requests unasked, as `leastconn` does if it is slow."""
+        """Whether it answers, but gets fewer requests than its full weight should give it, as under `leastconn`."""
         return self.full_pull < EVEN_SHARE_MIN and self.good > 0.0
 
     def learn(self, work: Work, due_rate: float | None, passed_s: float) -> None:

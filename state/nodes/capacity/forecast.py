@@ -10,6 +10,7 @@ so no point estimate can be trusted.
 3. Prediction: the cost under another load is the posterior mean. A quantile of the posterior bounds the capacity.
 
 A model is a G/G/c queue in the approximation of Sakasegawa (1977), blended with a fluid model for overload.
+*Work* is a request's service time. Its *cost* is its response time in seconds, plus a penalty for users who give up.
 
 Source: docs/capacity.md.
 """
@@ -22,11 +23,11 @@ from metrics.fleet.account import PATIENCE_S
 from metrics.observation import Floats, PerNode
 from state.nodes.evidence.workload import HARM_TIMES
 
-WINDOWS_MIN = 3  # from which a trend can be told from chance
+WINDOWS_MIN = 3  # the fewest windows that can tell a trend from chance
 WORK_VARIATIONS = (0.7, 1.8)  # the coefficient of variation of a request's work
 ARRIVAL_VARIATIONS = (0.15, 0.7)  # how unevenly requests reach a server; 1 is a Poisson process
 WORK_NOISE = 0.05  # the relative error with which even the right model predicts the work
-QUEUE_NOISE = 0.6  # the same for the queue
+QUEUE_NOISE = 0.6  # the relative error with which it predicts the queue
 DEGREES_OF_FREEDOM = 6.0  # of Student's distribution, so that one odd window decides nothing
 WINDOW_WEIGHT = 0.5  # tempers the likelihood, since consecutive windows are correlated
 PATIENT_TIMES = 4.0  # users of a slow service wait for so many usual response times
@@ -35,8 +36,8 @@ _UTILISATIONS = np.arange(0.08, 1.15, 0.045)
 _UTILISATION, _WORK_VARIATION, _ARRIVAL_VARIATION = (
     grid.reshape(-1, 1) for grid in np.meshgrid(_UTILISATIONS, WORK_VARIATIONS, ARRIVAL_VARIATIONS)
 )
-_FORECAST_TIMES = np.array([0.25, 1.75])[:, None, None]  # at which a wait is forecast, in multiples of the horizon
-_PROBABILITY_MIN = 0.01  # relative to the most probable model; others are dropped
+_FORECAST_TIMES = np.array([0.25, 1.75])[:, None, None]  # when a wait is forecast, in multiples of the horizon
+_PROBABILITY_MIN = 0.01  # models below this fraction of the highest probability are dropped
 
 
 class Past(NamedTuple):

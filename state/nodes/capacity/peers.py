@@ -1,7 +1,10 @@
 """Derives from the recent work of a group how many requests its users send, and what its healthy servers can take.
 
-The demand is a moving average. After a surge it is the highest mean of the latest windows that Poisson noise does not
-explain. The capacity comes from `forecast.py`, which is fitted to the peers that fill up first.
+The demand is a moving average, less the estimated retries. To follow a surge, it rises to the highest Poisson lower
+confidence bound among the means of the latest 1, 2, ... windows, or to such a mean itself if that is clearly higher.
+
+The capacity comes from the Bayesian queueing models of `forecast.py`. They are fitted to the peers with the most
+requests, which fill up first.
 """
 
 from typing import NamedTuple
@@ -16,8 +19,8 @@ from state.nodes.evidence.queueing import MORE_DEVIATIONS
 from state.nodes.evidence.workload import EVEN_SHARE_MIN, Work
 
 RETRY_SHARE = 0.3  # the share of failed requests that users are assumed to send again
-DEMAND_S = 45.0  # over which the demand is averaged, unless it has risen beyond chance
-HORIZON_S = 18.0  # for which an overload of the peers lasts until it is undone, besides two ticks to see it
+DEMAND_S = 45.0  # the length of the moving average of the demand
+HORIZON_S = 18.0  # how long an overload of the peers lasts until it is undone, besides two ticks to see it
 
 
 class Peers(NamedTuple):
@@ -53,7 +56,7 @@ class Peers(NamedTuple):
 
     @property
     def probable_capacity(self) -> float:
-        """The rate that they are as likely to answer as not."""
+        """The median of the estimated rate that they can answer."""
         return self.capacity(quantile=0.5)
 
     @property
@@ -95,9 +98,8 @@ class Group(NamedTuple):
         means = rates.cumsum() / windows
         deviation = np.sqrt(means[-1] / windows / self.window_s)
         lower_bounds = means - MORE_DEVIATIONS * deviation
-        is_surge = (
-            lower_bounds - deviation > means[-1]
-        )  # it fills only a part of these windows, so it is at lower_bounds their mean
+        # A surge may fill only a part of these windows, so its rate is at least their mean.
+        is_surge = lower_bounds - deviation > means[-1]
         return float(max(means[-1], np.where(is_surge, means, lower_bounds).max()))
 
     def peers(self, demand: float) -> Peers | None:
@@ -107,9 +109,8 @@ class Group(NamedTuple):
         is_recent = is_known[-len(recent_rates) :]
         rates = recent_rates.sum(axis=0, where=is_recent) / np.maximum(is_recent.sum(axis=0), 1)
         poisson_noise = np.sqrt(rates.max() / (len(recent_rates) * self.window_s))
-        fills_first = (rates > 0.0) & (
-            rates + poisson_noise >= EVEN_SHARE_MIN * rates.max()
-        )  # by a higher weight, or by a hash
+        # A higher weight or a hash gives some peers more requests than the others.
+        fills_first = (rates > 0.0) & (rates + poisson_noise >= EVEN_SHARE_MIN * rates.max())
         is_known &= fills_first
         servers = is_known.sum(axis=1)
         if np.count_nonzero(servers) < WINDOWS_MIN or not rates.any():

@@ -1,7 +1,8 @@
 """Says how many of a server's requests its peers have room for. Every action that moves requests asks for this.
 
 The peers may be filled up to `UTILISATION_MAX` of a low quantile of their estimated capacity. While their load is
-unknown, their requests may only rise by a small share.
+unknown, a heuristic lets their requests rise only by a small share. *Room* is stated as the share of its usual requests
+that the server must keep: 0 allows a drain, and 1 allows no change.
 
 Source: docs/capacity.md.
 """
@@ -18,17 +19,16 @@ from state.nodes.capacity.peers import RETRY_SHARE, Peers
 from state.nodes.isolation import ROUNDING
 
 UTILISATION_MAX = 0.9  # the share of their capacity up to which peers are given more requests
-CAPACITY_QUANTILE = 0.25  # of their estimated capacity, on which IACE relies
-CAUTIOUS_QUANTILE = 0.1  # replaces it if IACE would see an overload late, or could not undo it
-MANY_OPEN = 32.0  # requests of a server, from which it shows no queue until it is full
+CAPACITY_QUANTILE = 0.25  # the quantile of their estimated capacity that IACE relies on
+CAUTIOUS_QUANTILE = 0.1  # the quantile if IACE would see an overload late, or could not undo it
+MANY_OPEN = 32.0  # a server with more open requests than this shows no queue until it is full
 NOTICEABLE_RATIO = 1.25  # the ratio of two costs that users notice
-# With unknown load, the part by which the peers' requests may rise.
-RISE_MIN = 0.05
-RISE_USUAL = 0.12
-RISE_MAX = 0.2
-RISE_BY_FAILED_SHARE = {0.0: RISE_MIN, 0.5: RISE_USUAL, 0.9: RISE_MAX}  # of the bad server's requests
+RISE_MIN = 0.05  # with unknown load, the allowed rise of the peers' requests if the server fails none
+RISE_USUAL = 0.12  # the allowed rise if it is only slow, or fails half of its requests
+RISE_MAX = 0.2  # the allowed rise if it fails nearly all requests, or restarts
+RISE_BY_FAILED_SHARE = {0.0: RISE_MIN, 0.5: RISE_USUAL, 0.9: RISE_MAX}  # interpolated linearly
 
-SHARES = np.append(np.linspace(0.0, 0.8, 17).round(2), 1.0)  # a smaller step is lost in the noise
+SHARES = np.append(np.linspace(0.0, 0.8, 17).round(2), 1.0)  # the candidates; finer steps are lost in noise
 
 
 class Limit(StrEnum):
@@ -82,7 +82,7 @@ def by_forecast(peers: Peers, rates: Floats, costs_s: Floats, present_rate: floa
 
 
 def lasting(rooms: Sequence[Room]) -> Room:
-    """Return the room that most of these forecasts agree on. A quiet moment is no room."""
+    """Return the upper quartile of the shares that these forecasts need, so that a lull does not count as room."""
     shares = np.array([room[1:] for room in rooms])
     return _with_queues(*np.quantile(shares, 1.0 - CAPACITY_QUANTILE, axis=0, method="higher").tolist())
 

@@ -23,14 +23,13 @@ from state.nodes.capacity.room import NOTICEABLE_RATIO, RISE_USUAL, SHARES, Limi
 from state.nodes.evidence.workload import HARM_TIMES
 
 RISK_SHARE = 0.5  # a longer wait at the peers counts twice, up to this share of their response time
-# The penalties of a change and of a withheld server, as shares of the cost of one server's requests.
-CHANGE_PENALTY = 0.1
-WITHHOLDING_PENALTY = 0.15
-# Places in the arrays of a `CostCurve`.
-DRAIN = 0
-LOWEST_WEIGHT = 1
-FULL = -2
-PRESENT = -1
+CHANGE_PENALTY = 0.1  # the penalty for changing a share, as a part of the cost of one server's requests
+WITHHOLDING_PENALTY = 0.15  # the penalty for withholding a whole server, as a part of that cost
+# Indices into the arrays of a `CostCurve`.
+DRAIN = 0  # share 0
+LOWEST_WEIGHT = 1  # the lowest share above 0
+FULL = -2  # share 1
+PRESENT = -1  # the share that the server has now
 
 
 class CostCurve(NamedTuple):

@@ -1,4 +1,11 @@
-"""Reads from the latest tick and the journal the numbers that the rule needs about one server and its peers."""
+"""Collects the inputs of the capacity decisions for one server, from the latest tick and the journal.
+
+`Surroundings` says which servers are its healthy peers, what work they and the server do, and what kind of fault it
+has. The yes-or-no answers are threshold heuristics. Open requests under another load follow from Little's law.
+
+*Work* is a server's started, ended and failed requests a second, and its open requests. A *share* is the part of its
+usual requests that a server's weight gives it.
+"""
 
 from collections.abc import Collection
 from dataclasses import dataclass
@@ -29,7 +36,7 @@ from state.nodes.evidence.workload import (
 )
 from state.nodes.isolation import SLOW_HARM
 
-PROBATION_SHARE = 0.1  # with which a probation begins by default
+PROBATION_SHARE = 0.1  # the share with which a probation begins by default
 
 
 @dataclass(frozen=True)
@@ -97,7 +104,7 @@ class Surroundings:
 
     @cached_property
     def peers_have_carried_load(self) -> bool:
-        """Whether its peers have calmly answered more requests than they would get without it.
+        """Whether its peers have handled, without a queue, more requests than they would get without it.
 
         A queue at the peers ends that, so that the forecast can undo the drain.
         """

@@ -1,4 +1,10 @@
-"""Follows one bad server over time, and renews the forecast for it."""
+"""Keeps the state of the capacity forecast for one bad server from tick to tick.
+
+It updates the moving averages in `BadServer`, and recomputes the *cost curve*: the users' predicted cost for each share
+of its requests that the server might keep (`share_choice.py`). Two things prevent flapping. The recent curves are
+smoothed, by the median of their costs and the upper quartile of the share that they need. And a hold-down timer follows
+each change, and each *undo*, which raises a share again.
+"""
 
 import math
 
@@ -14,8 +20,8 @@ from state.nodes.capacity.share_choice import CostCurve
 from state.nodes.capacity.surroundings import Surroundings
 from state.nodes.evidence.workload import USELESS_ERRORS, Work, noticed_share
 
-HOLD_S = 15.0  # for which room and gain must last, and for which no share is lowered after one had to be raised
-CAUTION_S = 6.0 * HOLD_S  # after an undo, for which only a severe fault is worth another try
+HOLD_S = 15.0  # how long curves are smoothed over, and how long no share is lowered after an undo
+CAUTION_S = 6.0 * HOLD_S  # the time after an undo in which only a severe fault is worth another try
 
 
 class TrackedServer:

@@ -1,4 +1,6 @@
-"""Answers all questions about the capacity of one service: by `room.py` what fits, by `share_choice.py` what is best.
+"""Decides what share of its usual requests a bad server keeps, and when its peers need it to take more again.
+
+`room.py` says what the peers can take, and `share_choice.py` finds the best share by model predictive control.
 
 The first of five cases that applies decides a bad server's share, and `CapacityWatch._case` names it:
 

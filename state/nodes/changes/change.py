@@ -1,4 +1,8 @@
-"""Defines a change of a service, and selects those that may explain a problem. All times are plant seconds."""
+"""Defines a change of a service, such as a restart, and selects the changes that may explain a problem.
+
+The selection is a heuristic: the change must come shortly before the problem (`just_before`), and concern the bad
+servers or at least half of the service (`related`). All times are seconds on the clock of the monitored system.
+"""
 
 from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass
@@ -7,8 +11,8 @@ from enum import StrEnum
 from metrics.observation import NodeId, ServiceId
 
 BEFORE_S = 900.0  # an older change does not count as a possible cause
-NOTICED_S = 60.0  # by which a change may be noticed later than the problem that it has caused
-INEXACT_S = 10.0  # the same for a change that has an exact time; a later one is a reaction to the problem
+NOTICED_S = 60.0  # how long after its problem an inferred change may be dated, and still count as the cause
+INEXACT_S = 10.0  # that margin for a change with an exact time; a later change is a reaction to the problem
 
 
 class ChangeKind(StrEnum):

@@ -1,4 +1,8 @@
-"""Keeps a bounded list of the latest changes of each service."""
+"""Keeps a bounded list of the latest changes of each service.
+
+Changes of one kind in quick succession are merged, and a server's return replaces the record of its absence. A full
+list drops the oldest change of its most frequent kind, but spares those that may explain a current problem.
+"""
 
 import math
 from collections import Counter
@@ -8,12 +12,12 @@ from dataclasses import replace
 from metrics.observation import ServiceId
 from state.nodes.changes.change import Change, ChangeKind, just_before
 
-CHANGES_MAX = 16  # of a service
-NAMES_MAX = 20  # of a change
-GONE_SERVICES_MAX = 100  # that keep their lists, since a service may be scaled to zero for a while
+CHANGES_MAX = 16  # the most changes that are kept for a service
+NAMES_MAX = 20  # the most server names that are kept for a change
+GONE_SERVICES_MAX = 100  # the most vanished services that keep their lists; one may be scaled to zero for a while
 TOGETHER_S = 120.0  # changes of one kind that are closer are one change, such as the restarts of a rollout
-LENGTH_MAX_S = 1800.0  # of such a change
-IN_TURN_S = 5.0  # health checks may show servers that stop or start together so far apart
+LENGTH_MAX_S = 1800.0  # the longest time that a merged change may span
+IN_TURN_S = 5.0  # restarts this far apart are rolling; health checks may spread simultaneous ones by less
 _ABSENCES = (ChangeKind.WENT_DOWN, ChangeKind.LEFT)
 _RETURNS = (ChangeKind.RESTARTED, ChangeKind.RETURNED, ChangeKind.FAILED_CHECK)
 

@@ -1,4 +1,7 @@
-"""Makes changes of the requests that have moved from one service to another."""
+"""Records it as a change of both services when traffic moves from one to the other, as in a blue/green switch.
+
+`RequestMoves` detects the move: one service loses nearly all of its requests, while another gains about as many.
+"""
 
 from collections.abc import Iterator
 

@@ -1,8 +1,12 @@
 """Notices that servers go down, are restarted, come or leave, in the same way at every balancer.
 
-The signs are a server's state at its balancer, refused connections, a new address, and its uptime. What IACE does
-itself is no change: its drains, its repairs and the replacements that it has ordered. Nor is a balancer's reload, which
-resets the counters of all servers together, and may show a dead server as up until its next health check.
+It compares each tick with the one before, by heuristic rules. The signs are a server's state at its balancer, refused
+connections, a new address, and its uptime. A server that goes away gets an `_Absence`. That collects the signs until
+the server is back, and they then decide the kind of change.
+
+What IACE does itself is no change: its drains, its repairs and the replacements that it has ordered. Nor is a
+balancer's reload, which resets the counters of all servers together, and may show a dead server as up until its next
+health check.
 """
 
 import math
@@ -20,13 +24,12 @@ from state.journal.records import DurableState
 from state.nodes.changes.change import Change, ChangeKind
 
 UP_S = 15.0  # without an answer, a server is back once it has been in service for so long
-# A server is down if it has refused a connection, and then gives no answer for so long, while each peer gives so many.
-AVOIDED_S = 5.0
-AVOIDED_ANSWERS = 5.0
-SAME_START_S = 10.0  # by which two readings of one start may differ
+AVOIDED_S = 5.0  # a server that has refused a connection is down once it has given no answer for this long
+AVOIDED_ANSWERS = 5.0  # the fewest answers that an average server of its service must have given meanwhile
+SAME_START_S = 10.0  # how much two readings of one start time may differ
 RESTART_MAX_S = 600.0  # a server that was away for longer is not said to have been restarting all that time
-OWN_S = 60.0  # for which a start after IACE's own action is a part of that
-REPLACEMENT_S = 600.0  # within which a new server is taken for the replacement that IACE has ordered
+OWN_S = 60.0  # a start within this time after IACE's own action is a part of that action
+REPLACEMENT_S = 600.0  # a server that appears this soon after IACE ordered a replacement counts as that one
 
 _Found = Iterator[tuple[ServiceId, Change]]
 
@@ -36,14 +39,14 @@ class _Absence:
     """A server that is out of service, or may be."""
 
     since_s: float  # minus infinity if it was away at the first tick
-    is_certain: bool = False
-    is_held: bool = False
+    is_certain: bool = False  # the signs are strong enough to report it
+    is_held: bool = False  # it was taken out, and not by IACE
     is_new: bool = False  # it was added, and has not served yet
     has_stopped: bool = False  # its process has ended
     has_hung: bool = False  # its health check has timed out
     refusals: float = 0.0  # since its latest answer
     missed: float = 0.0  # the answers of an average server of its service since then
-    back_s: float | None = None
+    back_s: float | None = None  # when it was in service again
     is_repair: bool = False  # IACE had found it bad before
     up_since_s: float | None = None  # if it was back while IACE still kept it drained
 

@@ -2,6 +2,9 @@
 
 Such failures need neither a rollback nor a search for a shared cause. So the servers that run must be fine, and so must
 each restarted one since its return. Otherwise a bad release, which also begins with restarts, would be excused.
+
+The rule is a heuristic on the windows of counts. The stopped servers must have at least `STOPS_SHARE` of the service's
+failures, and the running servers must not have been failing for longer than `NOTICED_S`.
 """
 
 from collections.abc import Collection, Mapping
@@ -15,9 +18,9 @@ from metrics.observation import Floats, NodeId, RequestCounts, ServiceId
 from metrics.small_arrays import has_any
 from state.governor_inputs import NodeView
 
-LATE_S = 4.0  # by which the failures of a stop may be counted after its end, as a balancer retries connections
-NOTICED_S = 20.0  # for which a server may fail before its balancer shows that it has stopped
-STOPS_SHARE = 0.6  # of a service's failures
+LATE_S = 4.0  # how long after a stop its failures may still be counted, as a balancer retries connections
+NOTICED_S = 20.0  # how long a server may fail before its balancer shows that it has stopped
+STOPS_SHARE = 0.6  # the lowest share of a service's failures that the stops must explain
 
 
 @dataclass(slots=True)

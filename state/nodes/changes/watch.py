@@ -1,4 +1,9 @@
-"""Keeps the changes of all services, and says whose users are harmed."""
+"""Tracks what others change in each service, such as restarts and deployments, and says whether its users are harmed.
+
+In each tick, `ServiceWatch` collects the changes from the other modules of this package in a `ChangeLog`, which can be
+stored for the next process. Harm is a threshold rule: a service that users need has no server, all of its servers are
+nearly full, or too many of its requests fail, are slow or are missing.
+"""
 
 import json
 import math
@@ -23,8 +28,8 @@ from state.nodes.changes.moved_requests import moved_requests
 from state.nodes.changes.server_changes import ServerChanges
 from state.nodes.changes.stop_failures import StopFailures
 
-REMEMBERED_S = 60.0  # for which a lack of servers still counts, since the windows still have its failed requests
-FULL_LOAD = 0.9  # of the remaining servers, from which their users are about to be harmed
+REMEMBERED_S = 60.0  # how long a lack of servers still counts, since the windows still have its failed requests
+FULL_LOAD = 0.9  # users are about to be harmed if every remaining server has a higher load than this
 CHANGES_NOTE = "service_changes"
 STORED_VERSION = 3
 _FormerRow = tuple[ChangeKind, float, float, tuple[str, ...], int, ServiceId]  # of format 1
@@ -54,10 +59,10 @@ class _Stored:
 
 
 class ServiceWatch:
-    """The changes of the services of a fleet. All times are plant seconds.
+    """The changes of the services of a fleet. All times are seconds on the clock of the monitored system.
 
     Attributes:
-        limits: up to which users are fine.
+        limits: the shares of failed and of slow requests that are still healthy.
         onsets_s: when the problem of each service has set in. The changes from just before are kept while it lasts.
         short_groups_s: the groups in which most servers are down or have just been, each with the latest such time.
         idle: the services whose servers are all down, and that no user needs.

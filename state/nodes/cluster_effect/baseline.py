@@ -1,4 +1,9 @@
-"""Measures a cluster and one of its nodes just before that node is isolated."""
+"""Measures a QECS cluster and one of its nodes just before that node is isolated, for a later before/after comparison.
+
+The figures are means over the ticks since the node's fault began. That change point is estimated by maximum likelihood
+for a shift of a normal mean: it maximises the node's lost work in the last n ticks, divided by √n. *Lost work* is the
+transactions that arrive and are not committed.
+"""
 
 from dataclasses import asdict
 
@@ -14,8 +19,8 @@ from state.nodes.cluster_effect.figures import PERIOD_TICKS, figures_of, has_oth
 from state.nodes.isolation import IsolationPolicy
 
 WORK = "work"  # the signal of a cluster's verdicts in the journal
-FAULT_TICKS_MIN = 3
-USEFUL_SHARE = 0.05  # of its arrivals; a node that commits less is as good as dead
+FAULT_TICKS_MIN = 3  # the fewest ticks that are averaged
+USEFUL_SHARE = 0.05  # a node that commits less than this share of its arrivals counts as doing no work
 
 
 def figures_to_judge(draft: Draft, view: NodeView, index: int, policy: IsolationPolicy) -> ev.FiguresBefore:
@@ -46,7 +51,7 @@ def figures_to_judge(draft: Draft, view: NodeView, index: int, policy: Isolation
 
 
 def _since_fault(work: ClusterWork, index: int) -> WorkWindow:
-    """The latest ticks in which the node's loss stands out most. Earlier ones would flatter one that just died."""
+    """The ticks since the estimated start of the node's fault. Earlier ones would understate a new fault."""
     window = work.window(PERIOD_TICKS)
     losses = np.cumsum((window.arrivals[:, index] - window.commits[:, index])[::-1])
     clearest = int(np.argmax(losses / np.sqrt(np.arange(1, len(losses) + 1)))) + 1

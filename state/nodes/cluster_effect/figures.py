@@ -1,4 +1,9 @@
-"""Sums up some ticks of a cluster, and compares such figures."""
+"""Averages a QECS cluster's work and KPIs over some ticks, and compares such averages by fixed thresholds.
+
+A KPI's *excess* is how far it is outside its limit. `has_other_fault` tells a node that only commits too little from
+one that also disturbs the cluster. It reads the node's *gravity*, the norm of the parts of its fault score, and its
+*participation*, the amplitude of its oscillation.
+"""
 
 from collections.abc import Sequence
 from statistics import fmean
@@ -11,15 +16,15 @@ from metrics.observation import Floats
 from state.governor_inputs import NodeView
 from state.journal.cluster_records import ClusterFigures
 
-RESPONSE_S = 180.0  # by which a cluster's KPIs may follow a change
-PERIOD_TICKS = 20
-PERIODS = 3  # in a row, in each of which a KPI must be worse: a fault that has just ended may still show for a while
+RESPONSE_S = 180.0  # how long a cluster's KPIs may take to follow a change
+PERIOD_TICKS = 20  # the length of a period that is averaged
+PERIODS = 3  # the periods in a row in which a KPI must be worse, since a fault that has just ended may still show
 EXCESS_MIN = 0.002  # a smaller change of a KPI beyond its limit is noise
-EXCESS_FACTOR = 1.15
+EXCESS_FACTOR = 1.15  # the factor by which the total excess must grow to be clearly worse
 SAME_DEMAND = 0.1  # a smaller relative change of the arrivals explains no change of the cluster
-INVALID_SHARE_MAX = 0.1  # of a node's work, beyond the share of the whole cluster
-INVALID_MIN = 5.0  # transactions
-PARTICIPATION_MIN = 0.95  # of the median node's
+INVALID_SHARE_MAX = 0.1  # the tolerated share of invalid transactions in a node's work, beyond the median node's
+INVALID_MIN = 5.0  # the fewest invalid transactions that show a fault
+PARTICIPATION_MIN = 0.95  # the lowest healthy amplitude, as a share of the median node's
 
 
 def figures_of(ticks: Sequence[WorkTick]) -> ClusterFigures:
@@ -42,7 +47,7 @@ def latest_periods(work: ClusterWork) -> list[ClusterFigures]:
 
 
 def worse_kpi(figures: ClusterFigures, *, than: ClusterFigures) -> str | None:
-    """The KPI that has lost most, if the KPIs of both are together clearly further outside their limits."""
+    """The KPI whose excess has grown most, if the total excess is clearly higher than in `than`; else None."""
     names = sorted(figures.excess.keys() & than.excess.keys())
     excess = sum(figures.excess[name] for name in names)
     other_excess = sum(than.excess[name] for name in names)

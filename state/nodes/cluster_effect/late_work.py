@@ -1,8 +1,9 @@
-"""Decides for how long a QECS node may only be late with its work, as a server may only have a queue by chance.
+"""Gives a suspect QECS node a grace period if it may only be late with its work.
 
-Without phases, a node that commits late or in batches looks at first like one that has stalled. Only time tells them
-apart, since the late one catches up. IACE does not wait for that if the cluster's KPIs already show the harm, or
-if the node commits a part of its work in every tick.
+Without phase measurements, a node that commits late or in batches looks at first like one that has stalled. Only time
+tells them apart, since the late one catches up. The rule is a heuristic: a node with gaps or batches in its commits,
+and no other fault, gets `LATE_MAX_S`. One with gaps alone gets no time if the cluster's KPIs already show harm. One
+that keeps up with its peers again is not confirmed at all.
 """
 
 import numpy as np
@@ -12,9 +13,9 @@ from metrics.observation import Bools, Floats
 from state.governor_inputs import NodeView
 from state.nodes.cluster_effect.figures import PERIOD_TICKS, figures_of, has_other_fault, worse_kpi
 
-LATE_MAX_S = 30.0  # for which a node may look bad before its work counts as lost
-LATEST_TICKS = 5
-KEEPS_UP_SHARE = 0.8  # of the share of their arrivals that its peers commit
+LATE_MAX_S = 30.0  # how long a node may look bad before its work counts as lost
+LATEST_TICKS = 5  # the ticks that show the present state
+KEEPS_UP_SHARE = 0.8  # a node keeps up if its committed share of arrivals is at least this part of the median one
 BATCH_TICKS = 2.0  # a node commits in batches if it has done the work of more ticks at once
 
 

@@ -1,6 +1,13 @@
-"""Decides when a node may be isolated again, after its cluster has done worse without it.
+"""Decides when a QECS node may be isolated again, after its cluster has done worse without it.
 
-The end of a rush is no reason, because the next one would repeat the harm.
+Such a node is *spared*: protected from isolation. Fixed rules end that after a day, or if the node is still bad and:
+
+- it has another fault than doing less work;
+- it does far less work than before;
+- the demand has stayed clearly below what the peers committed without it; or
+- its return has not improved the KPI that was harmed.
+
+The end of a demand peak alone is no reason, because the next one would repeat the harm.
 """
 
 from collections.abc import Iterator
@@ -21,9 +28,9 @@ from state.nodes.cluster_effect.figures import (
 from state.nodes.evidence.evidence import Evidence
 from state.nodes.isolation import IsolationPolicy
 
-NEEDED_S = 86_400.0  # by then the cluster may have other nodes
-PEERS_LOAD_MAX = 0.85  # of what the peers have committed without the node
-FAR_LESS = 0.5  # of its earlier work
+NEEDED_S = 86_400.0  # the longest protection; by then the cluster may have other nodes
+PEERS_LOAD_MAX = 0.85  # the peers have room if the demand is below this share of their commits without the node
+FAR_LESS = 0.5  # a node does far less below this part of both its earlier commits and its earlier committed share
 
 
 def no_longer_needed(
@@ -66,7 +73,7 @@ def _has_room(work: ClusterWork, harm: ClusterHarm) -> bool:
 
 
 def _is_no_better(work: ClusterWork, harm: ClusterHarm) -> bool:
-    """Whether something else than the isolation has harmed the KPI.
+    """Whether the harmed KPI is no better since the node's return, so that the isolation was not the cause.
 
     An overload needs no such proof, and has ended too soon for late KPIs to show how the cluster fared in it.
     """

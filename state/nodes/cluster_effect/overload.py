@@ -1,6 +1,10 @@
-"""Estimates how much more a cluster would commit if an isolated node took its share of the work again.
+"""Estimates whether a QECS cluster would commit more if an isolated node took its share of the work again.
 
-The estimate is for the present demand, so a rush that grows or ends after the isolation does not mislead it.
+A peer is overloaded if its mean lost work (arrivals that it does not commit) exceeds the usual loss by two standard
+errors: a one-sided z-test. The node would take arrivals from its peers in proportion to its earlier rate. The loss that
+this saves them is compared with what the node would lose itself.
+
+The estimate is for the present demand, so a peak that grows or ends after the isolation does not mislead it.
 """
 
 import numpy as np
@@ -9,8 +13,8 @@ from metrics.cluster_work import WorkWindow
 from metrics.observation import Bools
 from state.journal.baseline_records import Baseline
 
-STANDARD_ERRORS = 2.0  # by which a node must be behind its arrivals: a queue grows and shrinks by chance
-GAIN_MIN = 0.05  # of the arrivals that the node would get
+STANDARD_ERRORS = 2.0  # the threshold of the z-test, since a queue grows and shrinks by chance
+GAIN_MIN = 0.05  # the smallest net gain that counts, as a share of the arrivals that the node would get
 
 
 class Overload:

@@ -1,4 +1,10 @@
-"""Judges the isolation of a QECS node by the cluster's lost work and by its KPIs. Nothing here has a memory.
+"""Judges whether the isolation of a QECS node has helped or harmed its cluster. The functions keep no state.
+
+The method is a before/after comparison with fixed thresholds, and no statistical test. It compares the *lost work*
+(arrivals that are not committed) and each KPI's *excess* (how far it is outside its limit).
+
+- Harmed: the peers are overloaded without the node, or a KPI gets worse in a *rush* (a demand peak), or stays worse.
+- Helped: without a fall in demand, the cluster loses clearly less work, or its KPIs recover.
 
 Source: docs/qecs/governing.md.
 """
@@ -13,8 +19,8 @@ from state.journal.cluster_records import ClusterBaseline, ClusterFigures
 from state.nodes.cluster_effect.figures import SAME_DEMAND, worse_kpi
 from state.nodes.effect.verdict import Effect
 
-RECOVERING_EXCESS_SHARE = 0.75  # share of their earlier excess below which KPIs are on their way back
-GAINED_SHARE_MIN = 0.5  # of the node's lost work, which the cluster must have gained
+RECOVERING_EXCESS_SHARE = 0.75  # a KPI is recovering once its excess is below this share of the earlier one
+GAINED_SHARE_MIN = 0.5  # the share of the node's lost work that the cluster must have regained
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -1,7 +1,9 @@
 """Asks for the verdict on each isolation in a QECS cluster, journals it, and names the nodes that the cluster needs.
 
 Every isolation by the policy gets a verdict. A node that only does less work is watched for as long as it is out,
-because a rush may begin at any time. Any other node stays out, whatever that costs.
+because a demand peak may begin at any time. Any other node stays out, whatever that costs.
+
+This module takes the measurements. `verdict.py` compares them with the baseline that was journaled at the isolation.
 """
 
 from collections.abc import Iterator
@@ -32,9 +34,9 @@ from state.nodes.effect.verdict import Effect
 from state.nodes.evidence.evidence import Evidence
 from state.nodes.isolation import IsolationPolicy, lasting_ticks
 
-EVERY_TICKS = 5
-HARM_TICKS = 10  # that a node must have been out to show an overload
-WINDOW_TICKS = 30  # the same for a gain; no more ticks are compared
+EVERY_TICKS = 5  # the ticks between two evaluations
+HARM_TICKS = 10  # the ticks that a node must have been out to show a harm
+WINDOW_TICKS = 30  # the ticks that it must have been out to show a gain, and the most that are averaged
 
 
 class ClusterEffectWatch:
