@@ -44,7 +44,9 @@ def events_since(journal: Journal, plant_s: float) -> list[PastEvent]:
         return list(dated_events(journal.entries()))
     first = next(journal.entries())
     names = {
-        name for event in only((first.event, snapshot.event), ev.Snapshot) for name in _affected(event.data["state"])
+        name
+        for event in only((first.event, snapshot.event), ev.Snapshot)
+        for name in _affected(event.data.get("state", {}))
     }
     return _selected(journal, names, snapshot.seq, _SKIPPED)
 

@@ -604,7 +604,9 @@ _COMPUTED = {
         ev.GravityWellConfirmed, symptom=lambda data: symptom_of(data["gravity"], data.get("components") or {})
     ),
     **_computed(ev.Weight, kept_share=lambda data: percent(_needed(data.get("weight_share")))),
-    **_computed(ev.Intention, reduced_node=lambda data: _needed(data["node"] if "weight_share" in data else None)),
+    **_computed(
+        ev.Intention, reduced_node=lambda data: _needed(None if data.get("weight_share") is None else data["node"])
+    ),
     **_computed(ev.LowerWeight, raised_share=lambda data: percent(_needed(data.get("raised_from")))),
     **_computed(
         ev.ReturnFigures,

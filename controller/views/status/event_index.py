@@ -76,7 +76,7 @@ def _with_first_reason(step: ev.IsolationIntended, first: ev.IsolationIntended |
     if first is None or not step.get("is_next_step"):
         return step
     instead_of = first.get("instead_of") or step.get("instead_of")
-    return {**step, "reason": first["reason"], "components": first["components"], "instead_of": instead_of}
+    return {**step, "reason": first["reason"], "components": first.get("components", {}), "instead_of": instead_of}
 
 
 def _put_last[F](latest: dict[str, F], subject: str, data: F) -> None:

@@ -44,7 +44,7 @@ def more_requests_text(more: MoreRequests) -> str:
 def acceptance_text(service: str) -> str:
     """Return how the slowness of a service becomes its new normal, without a full stop."""
     approve = iace_command("approve", service or UNNAMED)
-    return f"If it is meant to be slower, accept that now, as IACE does after a day: {approve}"
+    return f"If it is meant to be slower, accept that: {approve}"
 
 
 def usual_fields(status: DaemonStatus, view: NodeView, index: int) -> UsualFields:

@@ -75,7 +75,7 @@ class SparedServers:
             if total is None or total.share > spared.well_below:
                 self._recovered_since_s[node] = draft.now_s
             if draft.now_s >= spared.until_s:
-                yield node, "the longest back-off is over"
+                yield node, "it has been left in service for long enough"
             elif draft.now_s - self._recovered_since_s.setdefault(node, draft.now_s) >= forgive_s:
                 yield node, "the cause has gone"
 

@@ -151,7 +151,7 @@ def test_a_repeated_refusal_is_listed_once(tmp_path):
         (
             100 + number,
             EventKind.ISOLATION_BLOCKED,
-            {"subject": "web-2", "guard": guard, "observed": number, "limit": 3},
+            {"subject": "web-2", "gravity": 3.0, "guard": guard, "observed": number, "limit": 3},
         )
         for number, guard in enumerate(["quorum", "load"] * 20)
     ]
@@ -237,7 +237,8 @@ def test_an_isolation_that_did_not_help_has_no_estimate(tmp_path):
 
 def test_restoring_the_owners_values_is_no_kept_change(tmp_path):
     def trial(number, direction):
-        started = Event(EventKind.TRIAL_STARTED, 1000.0 + number, {"trial": number, "direction": direction})
+        step = {"key": f"apply-{number}", "from": {}, "to": {}, "reason": "", "baseline": {}}
+        started = Event(EventKind.TRIAL_STARTED, 1000.0 + number, {"trial": number, "direction": direction, **step})
         return [started, Event(EventKind.TRIAL_KEPT, 1000.0 + number, {"trial": number})]
 
     stage = SimpleNamespace(events=[Event(EventKind.RUN_STARTED, 1000.0, {"epoch": 1})])

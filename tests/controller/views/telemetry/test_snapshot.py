@@ -270,7 +270,8 @@ def test_verified_isolations_are_counted_by_component(meter):
 def test_trials_are_counted_by_parameter(meter):
     """A trial of two parameters counts for both, and once among all trials."""
     old = Parameters().as_dict()
-    meter.event(Event(E.TRIAL_STARTED, 1.0, {"from": old, "to": old | {"lambda1": 0.4, "lambda2": 0.4}}))
+    trial = {"trial": 1, "key": "apply-1", "direction": "search", "reason": "", "baseline": {}}
+    meter.event(Event(E.TRIAL_STARTED, 1.0, {"from": old, "to": old | {"lambda1": 0.4, "lambda2": 0.4}, **trial}))
     meter.event(Event(E.TRIAL_KEPT, 2.0, {"trial": 1}))
     assert {key for key, count in meter.trials.items() if count} == {("lambda1", "kept"), ("lambda2", "kept")}
     assert meter.trials_ended == {"kept": 1, "rolled_back": 0, "rollback_failed": 0}

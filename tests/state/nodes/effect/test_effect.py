@@ -124,7 +124,7 @@ def test_isolation_is_retried_after_the_longest_back_off():
     """While the cause lasts, one isolation an hour is tried."""
     stage = FleetStage(10, policy={"backoff_max_s": 300.0}, shared=[DATABASE])
     stage.until(E.LEFT_IN_ENDED, 600)
-    assert stage.of(E.LEFT_IN_ENDED)[0].data["reason"] == "the longest back-off is over"
+    assert stage.of(E.LEFT_IN_ENDED)[0].data["reason"] == "it has been left in service for long enough"
     stage.tick(30)
     assert stage.isolated()[:4] == ["s1", "s2", "s1", "s2"]
 
