@@ -45,6 +45,7 @@ GATE = (
     Job("tests/end_to_end/test_live_logs.py", is_punctual=True),  # drains a server at a real HAProxy
     *Job("tests/state/").in_parts(6),
     Job("tests/project/test_released_behaviour.py"),
+    Job("tests/project/test_docs.py"),
 )
 
 

@@ -232,6 +232,7 @@ class KubernetesServer(ServedHttp):
         server = self
 
         class Handler(http.server.BaseHTTPRequestHandler):
+            disable_nagle_algorithm = True  # or each answer waits 40 ms for an acknowledgement of its headers
             protocol_version = "HTTP/1.1"
 
             def do_GET(self) -> None:

@@ -3,7 +3,7 @@
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import takewhile
-from typing import Self
+from typing import Self, cast
 
 from controller.views.history.self_tests import SelfTests
 from controller.views.report.event_text import TRIALS, shown_kind
@@ -75,8 +75,8 @@ def _with_first_reason(step: ev.IsolationIntended, first: ev.IsolationIntended |
     """A further step of an isolation keeps the reason of the first one, since a low weight hides the fault."""
     if first is None or not step.get("is_next_step"):
         return step
-    instead_of = first.get("instead_of") or step.get("instead_of")
-    return {**step, "reason": first["reason"], "components": first.get("components", {}), "instead_of": instead_of}
+    kept = {name: value for name, value in first.items() if name in ("reason", "components", "instead_of")}
+    return cast("ev.IsolationIntended", {**step, **kept})
 
 
 def _put_last[F](latest: dict[str, F], subject: str, data: F) -> None:
