@@ -1,9 +1,10 @@
-"""Measures the CPU time of IACE's heaviest jobs, beside that of another commit in the same run.
+"""Measures the CPU time of IACE's heaviest jobs.
 
-    python benchmarks/bench_slow_paths.py --against main
+    python benchmarks/bench_slow_paths.py
+    python benchmarks/bench_slow_paths.py --against main    # beside another commit in the same run
 
-All inputs are generated. The commits take turns, and each backtest must print the same text in both. The daemons govern
-a reference cluster over HTTP, send to a receiver that accepts everything, and are scraped every five seconds. It needs
+All inputs are generated. Two commits take turns, and each backtest must print the same text in both. A daemon governs
+a reference cluster over HTTP, sends to a receiver that accepts everything, and is scraped every five seconds. It needs
 GNU time. `bench_logs.py` compares a large log with GoAccess.
 """
 
@@ -52,16 +53,16 @@ class Receiver(http.server.BaseHTTPRequestHandler):
 
 
 def write_table(path: Path, seed: int) -> None:
-    """Write a day of requests, errors and response times, in which one server fails for twenty minutes."""
+    """Write a day with ordinary noise in errors and response times, in which one server fails for twenty minutes."""
     rng = np.random.default_rng(seed)
     times_s = np.arange(0, DAY_S, TABLE_STEP_S)
     shape = (len(times_s), TABLE_SERVERS)
-    failing = np.full(shape, 0.002)
+    failing = rng.uniform(0.0, 0.004, shape)
     onset_s = rng.uniform(0.2, 0.8) * DAY_S
     failing[(times_s >= onset_s) & (times_s < onset_s + 1200.0), rng.integers(TABLE_SERVERS)] = 0.3
     requests = rng.poisson(300, shape)
     errors = rng.binomial(requests, failing)
-    latency_ms = rng.lognormal(4.0, 0.1, shape)
+    latency_ms = rng.normal(50.0, 4.0, shape)
     with path.open("w", encoding="utf-8") as file:
         file.write("time,server,requests,errors,latency_ms\n")
         for row, server in np.ndindex(shape):
@@ -139,19 +140,24 @@ def _busy_ms(iace: Installation, path: str, times: int, pause_s: float = SCRAPE_
 
 
 def _row(title: str, values: Sequence[float], form: str) -> Row:
-    return [title, *map(form.format, values), f"{values[0] / values[1]:.2f}"]
+    ratio = [f"{values[0] / other:.2f}" for other in values[1:]]
+    return [title, *map(form.format, values), *ratio]
 
 
 def main() -> None:
     """Print the table."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--against", metavar="COMMIT", default="HEAD", help="(default %(default)s)")
+    parser.add_argument("--against", metavar="COMMIT", help="measure this one too")
     parser.add_argument("--seed", type=int, default=1, help="of the inputs")
     figures.add_save_option(parser)
     options = parser.parse_args()
     with tempfile.TemporaryDirectory(prefix="iace-") as name:
         folder = Path(name)
-        checkouts = (figures.ROOT, figures.checkout_of(options.against, folder / "other"))
+        checkouts = [figures.ROOT]
+        header = ["job", "CPU time, or memory"]
+        if options.against:
+            checkouts.append(figures.checkout_of(options.against, folder / "other"))
+            header += [options.against, "ratio"]
         installations = [Installation(checkout, folder / f"{number}") for number, checkout in enumerate(checkouts)]
         for iace in installations:
             iace.directory.mkdir()
@@ -160,12 +166,12 @@ def main() -> None:
         write_table(folder / "day.csv", options.seed)
         (folder / "access.log").write_text(log_text("nginx", logged_requests(options.seed)), encoding="utf-8")
         rows = [
-            ["", "this commit", options.against, "ratio"],
+            header,
             backtest_row(f"backtest of a day of {TABLE_SERVERS} servers, as CSV", installations, folder / "day.csv"),
             backtest_row(f"backtest of {LOG_LINES:,} log lines with a fault", installations, folder / "access.log"),
             *daemon_rows(installations),
             _row("`iace history --format csv` of a day", [history_mb(iace, 1) for iace in installations], "{:.0f} MB"),
-            ["the same of a week", f"{history_mb(installations[0], 7):.0f} MB", "", ""],
+            _row("the same of a week", [history_mb(iace, 7) for iace in installations], "{:.0f} MB"),
         ]
     figures.publish("slow_paths", {"costs": rows}, options.save)
 
