@@ -2,7 +2,7 @@
 
     python examples/pgbouncer_adapter.py "host=127.0.0.1 port=6432 user=admin dbname=pgbouncer"
 
-It needs Flask and psycopg. The user must be one of PgBouncer's `admin_users`. See docs/qecs/own-system.md.
+It needs Flask and psycopg. The user must be one of PgBouncer's `admin_users`. See docs/healing/recipes.md.
 """
 
 import argparse

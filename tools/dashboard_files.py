@@ -176,7 +176,7 @@ def _with_kpi(spec: Json) -> Json:
     """The source of a panel, with the queries and colours of a KPI if it names one."""
     if (kpi := spec.get("kpi")) is None:
         return spec
-    queries = [[f'iace_kpi_value{{kpi=~"{kpi}"}}', "now {{plant}}"]]
+    queries = [[f'iace_kpi_value{{kpi=~"{kpi}"}}', "{{plant}}"]]
     queries += [[f'max(iace_kpi_limit{{kpi=~"{kpi}",level="healthy"}})', "limit"]]
     runbooks = [alert.name for alert in by_name().values() if alert.kpi == kpi]
     chart = {"queries": queries, "colours": {"/^now/": "green", "limit": "red"}, "dashed": ["limit"]}

@@ -84,7 +84,7 @@ class SetSettings(Section):
 
 
 class ParameterSettings(Section):
-    """A parameter that [healing](qecs/own-system.md) may change.
+    """A parameter that [healing](healing/README.md) may change.
 
     In a QECS cluster, one of your own replaces the four usual ones. Give these a table too, if IACE should still change
     them. For a program, their names mean nothing.

@@ -206,7 +206,9 @@ def effective(config: Config, *, complete: bool = False) -> str:
         tables["isolation"]["flap_offences"] = None
     if config.plant.kind == "fleet" and not complete:
         tables = {name: _without_qecs_defaults(config, name, table) for name, table in tables.items()}
-        notes = ["# Settings of QECS clusters are left out unless they are set; `iace config show --all` has them.\n"]
+        notes = [
+            "# Settings of QECS clusters and of healing are left out unless they are set; `iace config show --all` has them.\n"
+        ]
     return "\n".join([*(text for name, table in tables.items() for text in _printed(name, table)), *notes])
 
 
@@ -214,7 +216,8 @@ def _without_qecs_defaults(config: Config, section: str, table: Mapping[str, obj
     return {
         key: value
         for key, value in table.items()
-        if system_of(f"{section}.{key}") is not System.QECS or key in getattr(config, section).model_fields_set
+        if system_of(f"{section}.{key}") in (System.ALL, System.SERVERS)
+        or key in getattr(config, section).model_fields_set
     }
 
 

@@ -1,6 +1,6 @@
 """Marks each setting as common or advanced, and says which kind of governed system it applies to.
 
-A new setting is advanced and applies to both kinds, unless it or its table is listed here.
+A new setting is advanced and applies to every kind, unless it or its table is listed here.
 """
 
 from enum import StrEnum
@@ -9,8 +9,9 @@ from enum import StrEnum
 class System(StrEnum):
     """The kind of governed system that a setting has an effect on."""
 
-    BOTH = "both"
+    ALL = "all"
     QECS = "QECS"  # simulated, real or recorded
+    HEALING = "healing"  # a program, or a QECS cluster
     SERVERS = "servers"  # `plant.kind = "fleet"`
 
 
@@ -27,6 +28,12 @@ COMMON = (
     "journal.url",
     "plant.allow_probes",
     "healing.auto_apply",
+    "plant.load",
+    "parameters.NAME.min",
+    "parameters.NAME.max",
+    "parameters.NAME.affects",
+    "parameters.NAME.get.command",
+    "parameters.NAME.set.command",
     "fleet.actuator.kind",
     "fleet.group",
     "services.NAME.mode",
@@ -48,11 +55,19 @@ ONLY_FOR = {
         "gravity.evidence_ticks",
         "gravity.warm_up_s",
         "isolation.doubt_ticks",
-        "healing",
-        "parameters",
-        "plant.load",
+        "healing.holdoff_s",
+        "healing.holdoff_model_s",
+        "healing.suspect_s",
+        "healing.supply_tolerance",
+        "healing.alpha_step",
+        "healing.alpha_every_s",
+        "healing.search_alpha",
+        "healing.early_gain",
+        "healing.improve_every_s",
+        "healing.improve_gain",
         "ledger",
     ),
+    System.HEALING: ("healing", "parameters", "plant.load"),
     System.SERVERS: (
         "fleet",
         "services",
@@ -79,10 +94,11 @@ def system_of(path: str) -> System:
     for system, paths in ONLY_FOR.items():
         if path in paths or path.partition(".")[0] in paths:
             return system
-    return System.BOTH
+    return System.ALL
 
 
 def mark(path: str) -> str:
     """The mark of a setting in the reference, such as "advanced" or "common, QECS"."""
-    level, system = "common" if path in COMMON else "advanced", system_of(path)
-    return level if system is System.BOTH else f"{level}, {system}"
+    level = "common" if path in COMMON else "advanced"
+    system = system_of(path)
+    return level if system is System.ALL else f"{level}, {system}"

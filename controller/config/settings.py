@@ -363,7 +363,7 @@ class GravitySettings(Section):
 
 
 class HealingSettings(Section):
-    """Steering of the cluster's parameters. Each episode is a trial: applied, measured, then kept or rolled back."""
+    """How IACE tries other values of parameters. Each trial is applied, measured, and then kept or rolled back."""
 
     enabled: bool = _HEALING.enabled
     """Whether trials are made."""

@@ -33,8 +33,8 @@ class LoadSettings(Section):
 
     gauge: str | None = Field(
         default=None,
-        description="Selector of a gauge of how busy each node is, as a share of its capacity. Not set: load is not "
-        "checked.",
+        description="Selector of a gauge of how busy each node is, as a share of its capacity. Not set: IACE "
+        "estimates that from the requests and their response times.",
     )
     limit: float = number(
         0.8, "1", "How busy the remaining nodes may be on average when they take over the work.", gt=0

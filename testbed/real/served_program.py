@@ -1,4 +1,4 @@
-"""Serves a small model of an owner's program through the four routes of docs/qecs/own-system.md."""
+"""Serves a small model of an owner's program through the four routes of docs/healing/recipes.md."""
 
 import json
 from collections.abc import Callable, Mapping

@@ -1,4 +1,4 @@
-"""IACE heals a real PgBouncer through the example's adapter, as docs/qecs/own-system.md describes it."""
+"""IACE heals a real PgBouncer through the example's adapter, as docs/healing/recipes.md describes it."""
 
 import json
 import subprocess

@@ -478,8 +478,8 @@ class Balancer:
             elif self.servers[node].drained and not self.readmit(node, ends_s):
                 self.write_mark(node, None, ends_s)
                 _log.warning(
-                    "%s is back in service: HAProxy had loaded an old drain of IACE from its state file; write it "
-                    "before each reload, as docs/balancers/haproxy.md shows",
+                    "%s is back in service: HAProxy had loaded an old drain of IACE from its state file; save that "
+                    "file anew before each reload, with `show servers state`",
                     self._backends.path(node),
                 )
 

@@ -26,7 +26,7 @@ def rows(text):
 def test_marks_name_only_settings_that_exist():
     """A setting that is renamed does not lose its mark unnoticed."""
     existing = {path for path, _ in rows(PAGE)} | set(Config.model_fields)
-    assert {*COMMON, *ONLY_FOR[System.QECS], *ONLY_FOR[System.SERVERS]} <= existing
+    assert {*COMMON, *(path for paths in ONLY_FOR.values() for path in paths)} <= existing
 
 
 def test_the_reference_keeps_the_kinds_apart():

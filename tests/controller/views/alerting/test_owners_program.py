@@ -34,7 +34,7 @@ LIMITS = {"wait_ms": {"side": "at_most", "healthy": 40, "critical": 80}, "query_
 
 
 class Program(ThreadingMixIn, HTTPServer):
-    """The routes of docs/qecs/own-system.md. Each reading is a second."""
+    """The routes of docs/healing/recipes.md. Each reading is a second."""
 
     daemon_threads = True
 
