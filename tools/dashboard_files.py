@@ -179,8 +179,8 @@ def _with_kpi(spec: Json) -> Json:
     queries = [[f'iace_kpi_value{{kpi=~"{kpi}"}}', "{{plant}}"]]
     queries += [[f'max(iace_kpi_limit{{kpi=~"{kpi}",level="healthy"}})', "limit"]]
     runbooks = [alert.name for alert in by_name().values() if alert.kpi == kpi]
-    chart = {"queries": queries, "colours": {"/^now/": "green", "limit": "red"}, "dashed": ["limit"]}
-    chart |= {"from_zero": False, "has_marks": True, "shows_last": True, "empty": "This system does not publish it"}
+    chart = {"queries": queries, "colours": {"/./": "green", "limit": "red"}, "dashed": ["limit"]}
+    chart |= {"from_zero": False, "has_marks": True, "empty": "This system does not publish it"}
     return chart | ({"runbooks": runbooks} if runbooks else {}) | spec
 
 
@@ -244,8 +244,7 @@ def _chart(panel: Json, spec: Json) -> None:
         *(_override(name, {"color": {"mode": "fixed", "fixedColor": colour}}) for name, colour in colours),
         *(_override(name, dashes) for name in spec.get("dashed", ())),
     ]
-    legend = _legend(calcs=["lastNotNull"] if spec.get("shows_last") else [])
-    panel["options"] = {"legend": legend, "tooltip": {"mode": "multi", "sort": "desc"}}
+    panel["options"] = {"legend": _legend(), "tooltip": {"mode": "multi", "sort": "desc"}}
 
 
 def _table(panel: Json, spec: Json) -> None:

@@ -207,7 +207,7 @@ def effective(config: Config, *, complete: bool = False) -> str:
     if config.plant.kind == "fleet" and not complete:
         tables = {name: _without_qecs_defaults(config, name, table) for name, table in tables.items()}
         notes = [
-            "# Settings of QECS clusters and of healing are left out unless they are set; `iace config show --all` has them.\n"
+            "# Settings for QECS and healing are left out unless they are set; `iace config show --all` has them.\n"
         ]
     return "\n".join([*(text for name, table in tables.items() for text in _printed(name, table)), *notes])
 

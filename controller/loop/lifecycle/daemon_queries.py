@@ -452,8 +452,8 @@ class DaemonQueries(ABC):
             answer["cluster"] = cluster
         if kpi := self._find_kpi(subject):
             answer |= problem_summary.explained_kpi(status, kpi, self._follower.shown())
-        if subject in by_name():
-            answer |= problem_summary.explained_alert(status, subject, self._follower.shown(), self._follower.over)
+        if alert := self._find_alert(subject, is_explained=bool(answer) or service is not None):
+            answer |= problem_summary.explained_alert(status, alert, self._follower.shown(), self._follower.over)
         for proposal in self._each_proposal(subject):
             answer["proposal"] = {**proposal, "to_do": _proposal_to_do(proposal)}
         if service is not None:
@@ -467,6 +467,13 @@ class DaemonQueries(ABC):
         # No other subject is a number, so that is the number of an event.
         event = self._find_event(int(subject)) if subject.isdecimal() else None
         return None if event is None else {**common, "subject": str(event["seq"]), "event": event}
+
+    def _find_alert(self, subject: str, *, is_explained: bool) -> str | None:
+        """The alert of this name, or that of a problem whose subject has no other explanation, like a failed check."""
+        if subject in by_name():
+            return subject
+        problems = () if is_explained else (*self._follower.shown(), *self._follower.over)
+        return next((problem.alert for problem in problems if problem.subject == subject), None)
 
     def _explain_parameter_or_term(self, status: DaemonStatus, name: str, *, is_explained: bool) -> ExplanationFields:
         """The part of an explanation that concerns a declared parameter or a term of QECS; empty if it is neither."""

@@ -194,7 +194,9 @@ class RunConsole:
     def finish(self, record: RunRecord, paths: Sequence[Path]) -> None:
         """Show the summary of the run, and the path of the report."""
         self._stop()
-        self._console.print(summary(record, paths, is_fleet=self._status.terms.is_fleet))
+        shown_summary = summary(record, paths, is_fleet=self._status.terms.is_fleet)
+        # In a pipeline's log, a line break within a command would keep people from pasting it.
+        self._console.print(shown_summary, soft_wrap=not self._console.is_terminal)
 
     def _write_milestone(self, line: str) -> None:
         """Write a line if there is no live view, with the time of day if there is one."""
@@ -346,7 +348,7 @@ def summary(record: RunRecord, paths: Sequence[Path], *, is_fleet: bool = False)
         parts.append(Text(run_summary.advice(record, daemon=False), "dim"))
         if paths:
             names = ", ".join(path.name for path in paths)
-            parts.append(Text(f"report in {paths[0].parent}: {names}", overflow="fold"))
+            parts.append(Text(f"report in {paths[0].parent}: {names}"))
     return Group(*parts)
 
 

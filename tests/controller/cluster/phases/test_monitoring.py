@@ -177,6 +177,7 @@ def test_a_daemon_reports_the_alarm_of_the_cluster_while_it_lasts(governed, monk
         governed.ticks(5)
         assert word in problems(governed)[CHECK_FAILED]
         assert governed.daemon.metrics().checks.failed["plant.alarm"] == 1
+        assert word in governed.daemon.explain("plant.alarm")["problems"][0]["what"], "the status advises this command"
     governed.ticks(12)
     assert problems(governed) == {}
 

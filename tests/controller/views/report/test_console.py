@@ -97,6 +97,14 @@ def test_a_pipe_gets_one_line_for_each_milestone(eventful_run):
     assert "report in reports: report.json" in output
 
 
+def test_a_pipe_gets_no_line_break_within_a_sentence(healthy_run):
+    """A path or a command in a pipeline's log can be pasted."""
+    stream = io.StringIO()
+    folder = Path("reports of " * 20)
+    RunConsole(CATALOGUE, stream=stream).finish(healthy_run, [folder / "report.json"])
+    assert f"report in {folder}: report.json" in stream.getvalue().splitlines()
+
+
 def test_a_pipe_gets_a_status_line_regularly(healthy_run):
     """During a long window there is one line every thirty seconds."""
     stream = io.StringIO()
