@@ -27,10 +27,10 @@ import numpy as np
 from numpy.typing import NDArray
 
 from metrics.figures import FAILURES_MIN, Account, BlindSpot
+from metrics.fleet.after_drain import FirstRequests, add_reading
 from metrics.fleet.coverage import valid_counts
 from metrics.fleet.departed_requests import Departure, departed_requests
 from metrics.fleet.detector.server_state import sums_by
-from metrics.fleet.first_remaining import FirstRequests, add_reading
 from metrics.fleet.request_moves import waiting_requests
 from metrics.fleet.slow_requests import Slowness, slowness
 from metrics.fleet.windows import USUAL_WINDOWS_S, WINDOW_SCRAPES

@@ -251,7 +251,8 @@ def test_a_wrong_command_in_a_sentence_is_found(command):
 def test_the_readme_begins_with_targets_of_make():
     """Each `make` command of the README exists, and those that need only Python come first."""
     lines = [line for block in SHELL.findall(text("README.md"))[:2] for line in block.splitlines()]
-    assert [line.split()[:2] for line in lines] == [["make", name] for name in ("run", "test", "stack", "demo-fleet")]
+    targets = ("run", "test", "stack", "demo-heal", "demo-fleet")
+    assert [line.split()[:2] for line in lines] == [["make", name] for name in targets]
     for line in lines:
         result = subprocess.run(
             ["make", "--dry-run", line.split()[1]], cwd=ROOT, capture_output=True, text=True, timeout=60, check=False

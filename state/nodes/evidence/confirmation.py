@@ -1,13 +1,14 @@
 """Counts for how many consecutive ticks each node has looked bad, or clean.
 
-This is debouncing with hysteresis: a node looks bad above the critical score, and is *clean* only below a lower one.
+This is debouncing with hysteresis: a node looks bad above the critical score, is *calm* otherwise, and is *clean* only
+below a lower score.
 
 Only ticks with trusted evidence count. During untrusted ticks the counters keep their values, and after
 `PATIENCE_TICKS` of them in a row they are reset, because "consecutive" must not span a blackout. The counters are
 volatile on purpose: after a restart every node must be confirmed again.
 
-Evidence that is suspect as a whole leaves the counters unchanged. A node that began to look bad in such a tick needs
-extra ticks before its confirmation begins; its count is negative until then.
+A *suspect* tick, such as one in which most nodes look bad, freezes the counters for any time. A node that began to look
+bad in such a tick needs extra ticks before its confirmation begins; its count is negative until then.
 """
 
 from collections.abc import Sequence
@@ -55,7 +56,8 @@ class Confirmation:
             critical: the score above which a subject looks bad.
             clean_below: the re-admission value, of all subjects or of each.
             suspect: bool[n], subjects whose counters stay unchanged in this tick; None if there are none.
-            proven: bool[n], subjects whose fault has lasted before this tick, if they look bad; None if there are none.
+            proven: bool[n], subjects with a fault that is known to last. If they look bad, their count rises to
+                `PROVEN_TICKS` at once. None if there are none.
         """
         is_valid = trusted & np.isfinite(score)
         is_bad = score > critical

@@ -2,11 +2,11 @@
 
 The *sensitivity* is the elasticity of the response time: by how many per cent it rises with one per cent more requests.
 
-`by_instants` estimates it from the index of dispersion (variance / mean) of the open requests. Without queues (M/G/∞),
-their number has a Poisson distribution, whatever their durations are, and the index is 1. In an M/M/1 queue, the index
-is one more than the sensitivity.
+`from_snapshots` estimates it from the index of dispersion (variance / mean) of the open requests. Without queues
+(M/G/∞), their number has a Poisson distribution, whatever their durations are, and the index is 1. In an M/M/1 queue,
+the index is one more than the sensitivity.
 
-Where only means are known, `by_means` takes the least-squares slope of log response time on log request rate. The
+Where only means are known, `from_means` takes the least-squares slope of log response time on log request rate. The
 response time follows from Little's law.
 
 Source: docs/detection.md.
@@ -45,19 +45,20 @@ def at_present_load(rate: Floats, tick_s: float) -> slice:
     return slice(-1 - int(np.flatnonzero(means >= lowest)[-1]), None)
 
 
-def by_instants(rate: Floats, open_requests: Floats, window_s: float) -> float:
-    """Estimate the sensitivity from the requests open at the end of each tick; `rate` is a mean over `window_s`."""
+def from_snapshots(rate: Floats, open_requests: Floats, window_s: float, window_ticks: int) -> float:
+    """Estimate the sensitivity from the requests open at the end of each tick; `rate` is a mean over the window."""
     duration_s = open_requests.sum() / rate.sum()
     # Quantiles, since a short pause of all nodes is no queue.
     low, high = np.quantile(open_requests - duration_s * rate, [0.1, 0.9])
     ratio = ((high - low) / NORMAL_RANGE) ** 2 / open_requests.mean()
-    # Requests that arrive in bursts, as for the parts of a page, raise that ratio without any queue.
-    lag = min(round(window_s), len(rate) - 1)
+    # Requests that arrive in bursts, as for the parts of a page, raise that ratio without any queue. The mean
+    # size of a burst is the arrivals' own index of dispersion, here from the Allan variance of the rate.
+    lag = min(window_ticks, len(rate) - 1)
     burst = np.mean((rate[lag:] - rate[:-lag]) ** 2) / 2.0 * window_s / rate.mean()
     return max(0.0, float(ratio / max(1.0, burst / BURST_BY_CHANCE)) - 1.0)
 
 
-def by_means(rate: Floats, open_requests: Floats) -> float:
+def from_means(rate: Floats, open_requests: Floats) -> float:
     """Estimate the sensitivity from the mean number of open requests in each tick."""
     log_rate = np.log(rate)
     log_duration = np.log(np.maximum(open_requests, 1e-9) / rate)

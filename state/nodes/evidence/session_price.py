@@ -67,7 +67,8 @@ def measure_sessions(part: ServicePart, index: int, peers: Bools, workload: Work
 def failure_share(latest: Account, longest: Account, service: Account) -> float:
     """The share of a server's `latest` requests that fail for users, less what chance may have added.
 
-    Its `longest` window confirms a share that has lasted. The `service` lacks the failures that a retry has hidden.
+    Its `longest` window confirms a share that has lasted. The failures of the whole `service` are an upper bound, since
+    they exclude those that a retry has mended.
     """
     if not latest.bad or longest.bad < FAILURES_MIN:
         return 0.0

@@ -461,8 +461,8 @@ class Workload:
         if not open_requests.any():
             return 0.0
         if self._has_instants:
-            return queueing.by_instants(rate, open_requests, self._window_s)
-        return queueing.by_means(rate, open_requests)
+            return queueing.from_snapshots(rate, open_requests, self._window_s, self._window_ticks)
+        return queueing.from_means(rate, open_requests)
 
     def _recent(self, nodes: Bools) -> Floats:
         """The moving average of each node, raised halfway to its latest work where that is higher."""

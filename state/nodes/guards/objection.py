@@ -9,7 +9,7 @@ class Figures:
 
     Attributes:
         observed, limit, servers, detail: as in `Refusal`.
-        reported_as: another guard whose text fits this case; None for the row's own.
+        reported_as: another guard whose text fits this case; None for the text of the guard that has checked.
     """
 
     observed: float

@@ -5,12 +5,13 @@ request costs its user twice as much there, it supplies half of a server at most
 seconds, and returns a whole server for good.
 
 A healthy server with a long queue looks as slow, and must not be restarted. But it catches up once its weight is
-lower, and with its full weight it answers as many requests as its peers. So slowness must outlast both tests, for many
-response times. No queue explains errors, so these only need the time in which a shared cause would show.
+lower, and with its full weight it answers as many requests as its peers. So a server must be both slower than its peers
+and give fewer good answers, for many response times. No queue explains errors, so these need only last until a shared
+fault would have reached the peers too.
 
 The rule is a heuristic. A server is *of little use* in a tick if it gives clearly fewer good answers than a median
-peer, and a request costs twice as much there. A counter between 0 and 1 rises in such ticks, and falls faster in
-others. At 1, the drain is worth it.
+peer, and a request costs twice as much there. A leaky bucket fills in such ticks, and empties faster in
+others. Once it is full, the drain is worth it.
 """
 
 from collections.abc import Iterable

@@ -16,5 +16,5 @@ def test_open_requests_vary_more_in_a_queue():
     """Independent requests have a Poisson distribution, and those in a queue a geometric one with the same mean."""
     draw = np.random.default_rng(1)
     rate = np.full(120, 100.0)
-    assert queueing.by_instants(rate, draw.poisson(10.0, 120).astype(float), 5.0) < 0.3
-    assert queueing.by_instants(rate, draw.geometric(0.1, 120).astype(float), 5.0) > 3.0
+    assert queueing.from_snapshots(rate, draw.poisson(10.0, 120).astype(float), 5.0, 5) < 0.3
+    assert queueing.from_snapshots(rate, draw.geometric(0.1, 120).astype(float), 5.0, 5) > 3.0
