@@ -94,7 +94,7 @@ def _cluster_endings(tables: Tables) -> str:
     _, runs, well, fault_named, wrong = tables["endings"][-1]
     return (
         f"Of {runs} runs with every kind of fault, {well} ended healthy. In {fault_named}, IACE named a fault that "
-        f"remained, and {wrong} ended wrongly, with a fault unnamed."
+        f"remained, and {wrong} ended wrongly, with a fault or a broken limit unnamed."
     )
 
 
