@@ -24,6 +24,8 @@ FEW = (
     f"{ISOLATION}\nquorum = 1\nevidence_nodes_min = 3\nfraction_max = 0.6\ncluster_fraction_max = 0.6\n"
     "backoff_base_s = 20\n"
 )
+# The gauge shows that the peers have room. An estimate would depend on the times at which a busy machine scrapes.
+ROOM = """[fleet.load]\ngauge = 'in_flight{job="shop"}'\nlimit = 10\n"""
 
 
 @pytest.fixture(scope="module")
@@ -160,21 +162,20 @@ def test_commands_reach_haproxy_without_socat(tmp_path, capsys):
 
 def test_the_past_is_judged_and_compared(fleets, configured, capsys, tmp_path):
     """A configuration that waits longer is worse, and one that isolates no server is compared by the same measure."""
-    configured(more=FEW)
-    configured(name="careful.toml", more=f"{FEW}confirm_ticks = 8\n")
+    configured(more=FEW + ROOM)
+    configured(name="careful.toml", more=f"{FEW}confirm_ticks = 8\n{ROOM}")
     assert main(["backtest", "--from", "prometheus", "--last", "1h", "--against", "careful.toml"]) == 1
     output = capsys.readouterr().out
     assert "2 servers would have been isolated" in output
     for node in fleets.shop[1:3]:
         assert f"    {node.address} [" in output
     assert "careful.toml (against) is worse" in output
-    configured(name="blind.toml", more=FEW, blind=("\n[fleet]\n", "\n[fleet]\nbad_min = 1000000\n"))
+    configured(name="blind.toml", more=FEW + ROOM, blind=("\n[fleet]\n", "\n[fleet]\nbad_min = 1000000\n"))
     arguments = ["--from", "prometheus", "--last", "1h", "--against", "blind.toml", "--format", "json", "--report", "r"]
     assert main(["backtest", *arguments]) == 1
     document = json.loads(capsys.readouterr().out)
     assert document == json.loads((tmp_path / "r" / "backtest.json").read_text())
-    # On a busy machine the real peers have little room, and a drain then takes several steps.
-    assert [len(outcome["out_s"]) for outcome in document["configurations"]] == [2, 0]
+    assert [outcome["totals"]["isolations"] for outcome in document["configurations"]] == [2, 0]
     assert document["comparison"]["verdict"] == "worse"
 
 
