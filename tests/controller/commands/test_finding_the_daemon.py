@@ -24,7 +24,9 @@ def commands_with_api(parser, words=()):
         flags = {flag: action for action in command._actions for flag in action.option_strings}
         if "--api" in flags:
             values = ["x=1" for action in command._actions if not action.option_strings and action.nargs in (None, "+")]
-            yield [*words, name, *values, *(["--for", "1m"] if "--for" in flags else [])]
+            values += ["--for", "1m"] if "--for" in flags else []
+            values += ["--reason", "a test"] if "--reason" in flags and flags["--reason"].required else []
+            yield [*words, name, *values]
 
 
 @pytest.fixture
