@@ -1,7 +1,7 @@
 """A server with the routes of QECS v1.5 has its ledger audited, by runs that continue each other, and by the daemon."""
 
 import json
-import os
+import subprocess
 import sys
 import time
 
@@ -307,6 +307,15 @@ def test_the_first_run_learns_busy_accounts_exactly(server, tmp_path, amount):
     assert audit(server, tmp_path)[0] == 20
 
 
+def peak_mib(command):
+    """The largest memory of a command that succeeds. A direct child would inherit the peak of this test's server."""
+    measure = (
+        "import resource, subprocess, sys; subprocess.run(sys.argv[1:], stdout=sys.stderr, check=True);"
+        "print(resource.getrusage(resource.RUSAGE_CHILDREN).ru_maxrss)"
+    )
+    return int(subprocess.check_output([sys.executable, "-c", measure, *command])) / 1024
+
+
 @pytest.mark.proof
 @pytest.mark.timeout(900)
 def test_the_largest_ledger_fits_into_the_memory_of_the_unit(server, tmp_path):
@@ -314,8 +323,7 @@ def test_the_largest_ledger_fits_into_the_memory_of_the_unit(server, tmp_path):
     server.wallets |= {f"account-{number}": {"balance": number / 100} for number in range(BALANCES_MAX - 2)}
     command = [sys.executable, "-m", "controller", "run", "--url", server.url, "--only-ledger", "--interval", "0.002"]
     for _ in range(2):
-        _, status, usage = os.wait4(os.posix_spawn(sys.executable, command, os.environ), 0)
-        assert (os.waitstatus_to_exitcode(status), usage.ru_maxrss < 1024 * 1024) == (0, True)
+        assert peak_mib(command) < 1024
     server.wallets["one more"] = {"balance": 0}
     code, causes = audit(server, tmp_path)
     assert (code, f"IACE audits at most {BALANCES_MAX:,}" in causes) == (61, True)
