@@ -134,7 +134,10 @@ class SnapshotCheck:
 
 
 def _nearest_moment(book: AccountBook, balances: Mapping[str, int], answer_height: int) -> _Differences:
-    """The accounts that differ at the moment of the history at which the fewest do."""
+    """The accounts that differ at the moment of the history at which the fewest do.
+
+    The sum has ruled out every moment. One that seems to fit only hides its differences in uncertain openings.
+    """
     nets = {}
     differences = {}
     for name in book.unsettled().union(name for _, name, _ in book.past):
@@ -153,10 +156,20 @@ def _nearest_moment(book: AccountBook, balances: Mapping[str, int], answer_heigh
             differences[name] = nets[name] - net
         is_whole_entry = not past or past[-1][0] != height
         rank = (len(differences), abs(height - 1 - answer_height))
-        if is_whole_entry and rank < (len(nearest), abs(nearest_height - answer_height)):
+        if is_whole_entry and differences and rank < (len(nearest), abs(nearest_height - answer_height)):
             nearest = dict(differences)
             nearest_height = height - 1
-    return tuple(sorted(nearest.items()))
+    return tuple(sorted((nearest or _unexplained_now(book, balances)).items()))
+
+
+def _unexplained_now(book: AccountBook, balances: Mapping[str, int]) -> dict[str, int]:
+    """The least excess of each account whose balance is not its present one by any of its possible openings."""
+    excesses = {
+        name: min((balances.get(name, 0) - opening - account.net for opening in account.openings), key=abs)
+        for name in book.unsettled()
+        if (account := book.accounts.get(name)) is not None and account.openings and not account.slack
+    }
+    return {name: excess for name, excess in excesses.items() if abs(excess) > _ROUNDING}
 
 
 def _are_floats(balances: Iterable[int]) -> bool:

@@ -4,6 +4,7 @@ import json
 import subprocess
 import sys
 import time
+from copy import deepcopy
 
 import pytest
 from problem_stage import ProblemClock
@@ -327,3 +328,22 @@ def test_the_largest_ledger_fits_into_the_memory_of_the_unit(server, tmp_path):
     server.wallets["one more"] = {"balance": 0}
     code, causes = audit(server, tmp_path)
     assert (code, f"IACE audits at most {BALANCES_MAX:,}" in causes) == (61, True)
+
+
+@pytest.mark.proof
+@pytest.mark.parametrize("stolen", [5, 35, 135])
+def test_a_theft_back_to_an_earlier_balance_is_named_and_can_be_accepted(server, tmp_path, stolen):
+    """The ledger is idle, so by itself that balance looks like one of a replica that lags."""
+    server.wallets["carol"] = {"flx_balance": 300}
+    for name, sender, amount in [("a", "SYSTEM_A", 100), ("b", "carol", 30), ("c", "SYSTEM_A", 5)]:
+        server.pay(name, sender, amount)
+    idle = deepcopy({"/wallets": server.wallets, "/transactions": server.transactions})
+    busy_answer = server.get
+    server.get = lambda target: (200, idle[path]) if (path := target.partition("?")[0]) in idle else busy_answer(target)
+    assert audit(server, tmp_path)[0] == 0
+    idle["/wallets"]["USER_ALPHA"]["flx_balance"] -= stolen
+    code, causes = audit(server, tmp_path)
+    assert code == 20
+    assert f"USER_ALPHA holds {stolen} tokens less" in causes
+    assert accept() == 0
+    assert audit(server, tmp_path)[0] == 0
