@@ -24,8 +24,9 @@ def _govern(options: argparse.Namespace) -> int:
     """Isolate bad servers and readmit them after their recovery, until stopped.
 
     Check the measurements, then compare every server with its peers, isolate bad ones, and readmit them after their
-    recovery. Serves the HTTP API and /metrics on port 8470, or on that in the variable IACE_API__PORT. After a stop or
-    a crash it continues where it left off. Without a load balancer or a configuration, it governs a simulated cluster.
+    recovery. Heal a cluster, or a program that iace.toml describes, by its parameters. Serves the HTTP API and /metrics
+    on port 8470, or on that in the variable IACE_API__PORT. After a stop or a crash it continues where it left off.
+    Without a load balancer or a configuration, it governs a simulated cluster.
 
     Examples:
       iace govern --haproxy /run/haproxy/admin.sock    # every backend of this HAProxy

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 TRIALS_MAX = 20  # in a report; its JSON has all
 _MODES = {
     "act": "IACE tries other values by itself when a limit breaks",
-    "approve": "IACE tries other values after your approval",
+    "approve": "IACE tries other values after your approval, but steps back towards yours without it",
     "observe": "IACE never changes it",
 }
 

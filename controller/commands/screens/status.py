@@ -281,9 +281,17 @@ def _cluster(state: StateFields) -> Iterator[RenderableType]:
         elif worst and worst.get("bad"):
             yield line("not all nodes look healthy: iace nodes", "yellow")
         else:
-            unknown = ", ".join(name for name in state.get("unknown") or () if name not in state.get("unpublished", ()))
-            text = f"nothing is wrong that IACE can see{f'; not known: {unknown}' if unknown else ''}"
-            yield line(text, "yellow" if unknown else "green")
+            yield _without_problems(state)
+
+
+def _without_problems(state: StateFields) -> RenderableType:
+    """What to say if no problem is open. A program has only its KPIs, so an unknown one may hide any trouble."""
+    unknown = ", ".join(name for name in state.get("unknown") or () if name not in state.get("unpublished", ()))
+    if not unknown:
+        return line("nothing is wrong that IACE can see", "green")
+    if state.get("system") == PROGRAM:
+        return line(f"IACE does not know yet whether these limits hold: {unknown}", "yellow")
+    return line(f"nothing is wrong that IACE can see; not known: {unknown}", "yellow")
 
 
 def _unseen_count(state: StateFields) -> int:

@@ -93,6 +93,7 @@ EXEMPTION = {"node": "n1", "kind": "veto", "owner": "ada", "reason": "mine", "fr
         ({"held_by": "iace on host2"}, "another one governs these nodes (iace on host2)"),
         ({}, "nothing is wrong that IACE can see"),
         ({"unknown": ["rsi"]}, "nothing is wrong that IACE can see; not known: rsi"),
+        ({"system": "program", "unknown": ["wait_ms"]}, "IACE does not know yet whether these limits hold: wait_ms"),
         ({"phase": "PHASE_II"}, "IACE does not know yet"),
         ({"tick": None}, "IACE does not know yet"),
         ({"nodes": 12, "out": 1, "unseen": {"count": 11, "nodes": []}}, "IACE does not know yet"),

@@ -12,6 +12,8 @@ from controller.views.report.request_totals import totals_fields
 from controller.views.status.isolation_review import AT_BALANCER, kept_in_service, undone_isolations
 from state.machine.event import Event, EventKind as E
 
+RESTARTED = Event(E.RESTARTED, 300.0, {})
+
 
 def isolated(by="policy"):
     data = {"key": "i", "node": "web1", "cluster": "all", "gravity": 3.0, "reason": "errors", "offence": 1}
@@ -49,6 +51,8 @@ def found_in_service(at_s):
     [
         pytest.param(isolated() + restored(200.0, "ann"), 1, ["a load test"], id="by an operator"),
         pytest.param(isolated() + found_in_service(200.0), 1, [AT_BALANCER], id="at the balancer"),
+        pytest.param([*isolated(), RESTARTED, *found_in_service(301.0)], 1, [], id="while IACE was away"),
+        pytest.param([*isolated(), RESTARTED, *found_in_service(390.0)], 1, [AT_BALANCER], id="after its return"),
         pytest.param(isolated() + found_in_service(401.0), 1, [], id="at its time limit"),
         pytest.param(isolated() + restored(2000.0, "ann"), 1, [], id="much later"),
         pytest.param(isolated() + restored(200.0, "policy"), 1, [], id="by IACE"),
