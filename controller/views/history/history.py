@@ -40,7 +40,6 @@ class History:
         blocked: the isolations that a safety guard has refused.
         zone_shifts: the events that have begun one.
         probes: the events that have begun a self-test, or a fault of a scenario.
-        restarts_s: the times at which a controller has continued after a stop or a lost connection.
     """
 
     def __init__(self, *, keeps_past: bool = True) -> None:
@@ -56,7 +55,6 @@ class History:
         self.blocked: list[Blocked] = []
         self.zone_shifts: list[Event[ev.ZoneShiftStarted]] = []
         self.probes: list[Event[ev.ProbeIntended]] = []
-        self.restarts_s: list[float] = []
 
     @classmethod
     def of(cls, events: Iterable[Event]) -> Self:
@@ -88,8 +86,6 @@ class History:
             self.problems.apply(event)
         elif is_a(event, ev.GravityWellConfirmed) and self.self_tests.probe_of(event.subject) is None:
             self.confirmations.setdefault(event.subject, []).append(event)
-        elif is_a(event, ev.Restarted):
-            self.restarts_s.append(event.at_s)
         elif is_a(event, ev.IsolationBlocked):
             self.blocked.append(Blocked.of(event))
         elif is_a(event, ev.ZoneShiftStarted):

@@ -4,6 +4,7 @@ An isolation is a server's moves from entering the isolated stages to leaving th
 last one.
 """
 
+import math
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum
@@ -21,6 +22,7 @@ from state.machine.return_causes import ReturnCause
 from state.machine.server_machine import ISOLATED, STEPS, Stage, Trigger
 
 SUPERSEDED = "a later isolation has replaced it"  # the `return_reason` of a lower weight that was not enough
+FIRST_LOOK_S = 30.0  # after a restart, within which IACE finds what has changed while it was away
 
 
 class Ending(StrEnum):
@@ -32,6 +34,7 @@ class Ending(StrEnum):
     NEEDED = "needed"  # the policy ended it, as the service needed the server's capacity
     BY_OPERATOR = "by_operator"  # `iace restore`
     AT_BALANCER = "at_balancer"  # a person or a reload put the server back before the time limit
+    WHILE_AWAY = "while_away"  # it was found back at a restart, perhaps by the work of IACE's background process
     TIME_LIMIT = "time_limit"
     TAKEN_OVER = "taken_over"  # an operator drained the server, or changed its weight
     SERVER_GONE = "server_gone"
@@ -138,6 +141,7 @@ class Isolation:
     probation_end: Move | None = None  # by which the node left the probation after it
     harm: str | None = None  # the figures of the overload for which it was undone
     undone_at_s: float | None = None  # when that was decided
+    restarted_at_s: float = -math.inf  # the latest restart of IACE before its end
 
     @property
     def outcome(self) -> IsolationOutcome:
@@ -160,7 +164,8 @@ class Isolation:
         if end.cause in _ENDINGS:
             return _ENDINGS[end.cause]
         if end.trigger is Trigger.ENDED_ELSEWHERE:
-            return Ending.AT_BALANCER if end.at_s < self.steps[-1].until_s else Ending.TIME_LIMIT
+            early = Ending.WHILE_AWAY if end.at_s - self.restarted_at_s <= FIRST_LOOK_S else Ending.AT_BALANCER
+            return early if end.at_s < self.steps[-1].until_s else Ending.TIME_LIMIT
         if self.helped is False:
             return Ending.HARMFUL if end.cause == ReturnCause.OVERLOAD else Ending.INEFFECTIVE
         return Ending.NEEDED if end.cause in _SHORTAGES else Ending.BY_IACE
@@ -236,6 +241,9 @@ class Isolations:
         """
         if is_a(event, ev.IsolationIntended):
             return self._add_step(_step_of(event.data, event.at_s, probe))
+        if event.kind is EventKind.RESTARTED:
+            for ongoing in filter(None, map(self.current, self._verified)):
+                ongoing.restarted_at_s = event.at_s
         node = event.node if intent is None else intent.node
         isolation = self._pending.get(node) or self._verified.get(node)
         if isolation is None:

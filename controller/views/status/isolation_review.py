@@ -10,7 +10,6 @@ from controller.views.report.event_text import why_refused
 from state.journal.records import POLICY
 
 UNDONE_WITHIN_S = 900.0
-FIRST_LOOK_S = 30.0  # after a restart, within which IACE finds what has changed while it was away
 ONLY_LOWER_WEIGHT = "too few servers would have remained, so it only got a lower weight"
 AT_BALANCER = "put back into service at the load balancer, by an operator or a reload"
 
@@ -24,7 +23,7 @@ def undone_isolations(history: History) -> UndoneFields:
             continue
         if isolation.ending is Ending.BY_OPERATOR:
             reasons[isolation.steps[-1].return_reason or "no reason given"] += 1
-        elif isolation.ending is Ending.AT_BALANCER and not _is_found_at_restart(history, isolation.ended_at_s):
+        elif isolation.ending is Ending.AT_BALANCER:
             reasons[AT_BALANCER] += 1
     return {
         "times": reasons.total(),
@@ -32,11 +31,6 @@ def undone_isolations(history: History) -> UndoneFields:
         "within_s": UNDONE_WITHIN_S,
         "reasons": [{"reason": reason, "times": times} for reason, times in reasons.most_common()],
     }
-
-
-def _is_found_at_restart(history: History, at_s: float) -> bool:
-    """Whether a return was found at a start. IACE's own background process may then have readmitted the server."""
-    return any(0.0 <= at_s - restart_s <= FIRST_LOOK_S for restart_s in history.restarts_s)
 
 
 def kept_in_service(history: History, iso: Callable[[float], str | None]) -> list[KeptFields]:

@@ -13,7 +13,7 @@ from metrics.spared_estimate import ENDS, PREFIX
 from metrics.store.rollups import NS_PER_S
 from metrics.store.sqlite import SqliteStore
 from state.journal.journal import Journal
-from state.machine.event import Event
+from state.machine.event import Event, EventKind
 from state.problems.problem import Problem
 
 REUSED_S = 10.0  # for which the period is not moved on, unless an event happens
@@ -83,6 +83,9 @@ def _by_service(
         node = event.subject or server_of_action.get(event.key, "")
         if event.key:
             server_of_action[event.key] = node
-        if node not in groups:
+        if event.kind is EventKind.RESTARTED:  # it concerns every service
+            for history in by_service.values():
+                history.apply(event)
+        elif node not in groups:
             by_service[service_of(node)].apply(event)
     return by_service

@@ -1,6 +1,7 @@
 """`iace report` says how often operators undid an isolation, and which servers a limit kept in service."""
 
 import io
+from types import SimpleNamespace
 
 import pytest
 from rich.console import Console
@@ -10,6 +11,7 @@ from controller.views.history.history import History
 from controller.views.report.event_text import harm
 from controller.views.report.request_totals import totals_fields
 from controller.views.status.isolation_review import AT_BALANCER, kept_in_service, undone_isolations
+from controller.views.status.reported_period import _by_service
 from state.machine.event import Event, EventKind as E
 
 RESTARTED = Event(E.RESTARTED, 300.0, {})
@@ -74,6 +76,14 @@ def test_only_early_returns_by_people_count_as_undone(events, total, reasons):
         len(reasons),
         reasons,
     )
+
+
+def test_a_restart_counts_for_each_of_several_services():
+    """Its event names none of them."""
+    events = [*isolated(), RESTARTED, *found_in_service(301.0)]
+    histories = _by_service(SimpleNamespace(view=None), events, lambda node: "shop" if node else "")
+    undone = undone_isolations(histories["shop"])
+    assert (undone["of"], undone["times"]) == (1, 0)
 
 
 def test_the_report_names_gains_objections_and_limits():

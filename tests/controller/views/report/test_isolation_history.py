@@ -46,6 +46,7 @@ ENDINGS = {
     Ending.BY_OPERATOR: restored(by="ann"),
     Ending.TIME_LIMIT: restored(by=EXPIRY),
     Ending.AT_BALANCER: [event(E.ISOLATION_EXPIRED, 200.0, reason=BACK_IN_SERVICE)],
+    Ending.WHILE_AWAY: [Event(E.RESTARTED, 199.0, {}), event(E.ISOLATION_EXPIRED, 200.0, reason=BACK_IN_SERVICE)],
     Ending.SERVER_GONE: [event(E.ISOLATION_EXPIRED, 200.0, reason=GONE)],
     Ending.TAKEN_OVER: [event(E.NODE_TAKEN_OVER, 200.0, reason="any")],
     Ending.REPLACED: step(200.0),
