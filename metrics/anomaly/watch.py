@@ -29,6 +29,7 @@ from metrics.number_text import moment
 from metrics.observation import Floats, NodeId, NodeSignals, Observation, Topology
 from metrics.parameters import Parameters
 from metrics.sensor_limits import COUNT_MAX, DISAGREEMENT_MAX, SENSOR_TAU_TICKS
+from metrics.small_arrays import clipped
 
 if TYPE_CHECKING:
     from metrics.gravity.node_comparison import FieldReading
@@ -561,7 +562,7 @@ class IncidentDetector:
         row_deviation = (values - usual) / rows.unit
         # The detector's own deviation is that of a short mean, which still contains an incident that has just ended.
         deviation = np.where(withheld | (np.abs(row_deviation) < np.abs(rows.deviation)), row_deviation, rows.deviation)
-        deviation = np.minimum(np.maximum(deviation, -DEVIATIONS_MAX), DEVIATIONS_MAX)
+        deviation = clipped(deviation, -DEVIATIONS_MAX, DEVIATIONS_MAX)
         score = np.abs(deviation)
         score[~present | (self._detector.rows <= WARM_UP_ROWS)] = np.nan
         # NaN compares False: an incident neither begins nor ends with a missing value.

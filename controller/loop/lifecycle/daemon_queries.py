@@ -452,14 +452,15 @@ class DaemonQueries(ABC):
             answer["cluster"] = cluster
         if kpi := self._find_kpi(subject):
             answer |= problem_summary.explained_kpi(status, kpi, self._follower.shown())
-        if alert := self._find_alert(subject, is_explained=bool(answer) or service is not None):
-            answer |= problem_summary.explained_alert(status, alert, self._follower.shown(), self._follower.over)
+        if subject in by_name():
+            answer |= self._explain_alert(status, subject)
         for proposal in self._each_proposal(subject):
             answer["proposal"] = {**proposal, "to_do": _proposal_to_do(proposal)}
         if service is not None:
             related = [recorded for recorded in list(self._record.events) if _is_about(recorded.event, subject, status)]
             answer |= {"service": service, "events": servers.latest_events(status, related)}
         answer |= self._explain_parameter_or_term(status, subject, is_explained=bool(answer))
+        answer = answer or self._explain_problem(status, subject)
         if answer:
             reason = self.outdated()
             fields: ExplanationFields = {**common, "outdated": reason, "not_done": [], "events": [], **answer}
@@ -468,12 +469,14 @@ class DaemonQueries(ABC):
         event = self._find_event(int(subject)) if subject.isdecimal() else None
         return None if event is None else {**common, "subject": str(event["seq"]), "event": event}
 
-    def _find_alert(self, subject: str, *, is_explained: bool) -> str | None:
-        """The alert of this name, or that of a problem whose subject has no other explanation, like a failed check."""
-        if subject in by_name():
-            return subject
-        problems = () if is_explained else (*self._follower.shown(), *self._follower.over)
-        return next((problem.alert for problem in problems if problem.subject == subject), None)
+    def _explain_alert(self, status: DaemonStatus, alert: str) -> ExplanationFields:
+        return problem_summary.explained_alert(status, alert, self._follower.shown(), self._follower.over)
+
+    def _explain_problem(self, status: DaemonStatus, subject: str) -> ExplanationFields:
+        """Explain the alert of a problem with this subject, such as a failed check; empty without one."""
+        problems = (*self._follower.shown(), *self._follower.over)
+        alert = next((problem.alert for problem in problems if problem.subject == subject), None)
+        return {} if alert is None else self._explain_alert(status, alert)
 
     def _explain_parameter_or_term(self, status: DaemonStatus, name: str, *, is_explained: bool) -> ExplanationFields:
         """The part of an explanation that concerns a declared parameter or a term of QECS; empty if it is neither."""

@@ -14,7 +14,7 @@ from metrics.fleet.detector.hypotheses import Hypotheses
 from metrics.fleet.detector.server_state import PerServerArrays
 from metrics.fleet.model import accumulated
 from metrics.observation import Bools, Floats
-from metrics.small_arrays import has_any
+from metrics.small_arrays import clipped, has_any
 
 # Each hypothesis has two tests. These are their indices on the first axis of the scores and of the evidence.
 AGAINST_PEERS = 0  # the server is worse than its peers
@@ -90,7 +90,7 @@ class Scores(PerServerArrays):
         goes_on = self.nats > 0.0
         rises = evidence.nats > 0.0
         step_max = PROOF_NATS / (self._hypotheses.intervals_min - 0.5)  # a proof takes `intervals_min` steps
-        steps = np.minimum(np.maximum(evidence.nats, -step_max), step_max)
+        steps = clipped(evidence.nats, -step_max, step_max)
         self.nats = accumulated(self.nats, steps, SCORE_MAX)
 
         retention = goes_on.astype(np.float64)

@@ -331,11 +331,13 @@ def test_the_largest_ledger_fits_into_the_memory_of_the_unit(server, tmp_path):
 
 
 @pytest.mark.proof
-@pytest.mark.parametrize("stolen", [5, 35, 135])
-def test_a_theft_back_to_an_earlier_balance_is_named_and_can_be_accepted(server, tmp_path, stolen):
+@pytest.mark.parametrize(
+    ("amounts", "stolen"), [((100, 30, 5), 5), ((100, 30, 5), 35), ((100, 30, 5), 135), ((5, 5, 5), 5), ((5, 5, 5), 10)]
+)
+def test_a_theft_back_to_an_earlier_balance_is_named_and_can_be_accepted(server, tmp_path, amounts, stolen):
     """The ledger is idle, so by itself that balance looks like one of a replica that lags."""
     server.wallets["carol"] = {"flx_balance": 300}
-    for name, sender, amount in [("a", "SYSTEM_A", 100), ("b", "carol", 30), ("c", "SYSTEM_A", 5)]:
+    for name, sender, amount in zip("abc", ("SYSTEM_A", "carol", "SYSTEM_A"), amounts, strict=True):
         server.pay(name, sender, amount)
     idle = deepcopy({"/wallets": server.wallets, "/transactions": server.transactions})
     busy_answer = server.get
