@@ -3,7 +3,10 @@
 # If a daemon already governs the cluster, the run changes nothing, unless you add --take-over.
 # Two runs on one machine at the same time each need their own --report and --data-dir.
 name: governance
-on: {push: , schedule: [{cron: "17 3 * * *"}]}
+on:
+  push:
+  schedule: [{cron: "17 3 * * *"}]
+  workflow_dispatch: {inputs: {accept_reason: {description: "Why the ledger's findings may end"}}}
 permissions: {contents: read}
 jobs:
   configuration:
@@ -26,7 +29,11 @@ jobs:
   cluster:
     runs-on: ubuntu-24.04
     timeout-minutes: 30
-    env: {PLANT_URL: "${{ vars.PLANT_URL }}", PUSHGATEWAY_URL: "${{ vars.PUSHGATEWAY_URL }}"}
+    concurrency: iace-cluster # each job continues the ledger's audit where the one before has left it
+    env:
+      PLANT_URL: ${{ vars.PLANT_URL }}
+      PUSHGATEWAY_URL: ${{ vars.PUSHGATEWAY_URL }}
+      ACCEPT_REASON: ${{ inputs.accept_reason }}
     steps:
       - uses: actions/checkout@v7
       - uses: actions/checkout@v7
@@ -38,10 +45,20 @@ jobs:
           path: iace
       - {uses: actions/setup-python@v7, with: {python-version: "3.14"}}
       - {name: Install, run: pip install -c iace/constraints.txt ./iace}
+      - name: Restore the audit
+        id: audit
+        uses: actions/cache/restore@v6
+        with: {path: .iace/ledgers/, key: "iace-audit-${{ github.run_id }}-${{ github.run_attempt }}", restore-keys: iace-audit-}
+      - name: Accept findings
+        run: if [ -n "$ACCEPT_REASON" ]; then iace ledger accept --reason "$ACCEPT_REASON"; fi
       - name: Govern
         run: | # with exec, since a cancelled job signals only the first process of a step
           exec iace run --config iace.toml --plant http --url "$PLANT_URL" --allow-probes --report reports \
             --pushgateway "$PUSHGATEWAY_URL"
+      - name: Keep the audit
+        if: always() # or repeating a failed job would end its findings
+        uses: actions/cache/save@v6
+        with: {path: .iace/ledgers/, key: "${{ steps.audit.outputs.cache-primary-key }}"}
       - {name: Say why, if: always(), run: cat reports/report.md >>"$GITHUB_STEP_SUMMARY"}
       - name: Show the checks
         if: always()

@@ -16,6 +16,9 @@ configuration:
 cluster:
   stage: govern
   timeout: 30m
+  resource_group: iace-cluster # each job continues the ledger's audit where the one before has left it
+  cache: {key: iace-audit, paths: [.iace/ledgers/], when: always} # always, or repeating a failed job would end its findings
   script:
+    - if [ -n "$ACCEPT_REASON" ]; then iace ledger accept --reason "$ACCEPT_REASON"; fi
     - iace run --config iace.toml --plant http --url "$PLANT_URL" --allow-probes --report reports --pushgateway "$PUSHGATEWAY_URL"
   artifacts: {when: always, expire_in: 30 days, paths: [reports/], reports: {junit: reports/junit.xml}}

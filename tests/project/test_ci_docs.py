@@ -52,6 +52,8 @@ PIP = {"PIP_NO_INDEX": "1", "PIP_NO_BUILD_ISOLATION": "0", "PIP_DISABLE_PIP_VERS
 TAG = "tried"
 # The first major version of each action that runs on Node 24; GitHub's runners have no older one.
 NODE_24 = {
+    "actions/cache/restore": 5,
+    "actions/cache/save": 5,
     "actions/checkout": 5,
     "actions/setup-python": 6,
     "actions/upload-artifact": 6,
@@ -78,7 +80,7 @@ def test_the_workflow_is_one_of_github():
     assert not schema("github-workflow").is_valid(broken)
     assert all(job["timeout-minutes"] <= 30 for job in GITHUB["jobs"].values())
     used = [step["uses"] for job in GITHUB["jobs"].values() for step in job["steps"] if "uses" in step]
-    versions = dict(re.fullmatch(r"([\w-]+/[\w-]+)@v(\d+)", action).groups() for action in used)
+    versions = dict(re.fullmatch(r"([\w-]+/[\w/-]+)@v(\d+)", action).groups() for action in used)
     assert versions.keys() == NODE_24.keys()
     assert all(int(version) >= NODE_24[action] for action, version in versions.items())
 
@@ -251,9 +253,43 @@ def test_github_governs_a_cluster(service):
 @pytest.mark.process
 def test_gitlab_governs_a_cluster(service):
     """A healthy cluster passes."""
-    (govern,) = GITLAB["cluster"]["script"]
-    service.succeed(govern)
+    service.succeed("\n".join(GITLAB["cluster"]["script"]))
     service.has_a_report_of_success()
+
+
+def test_both_services_keep_the_same_audit_even_after_a_failure():
+    restore, save = (step for step in GITHUB["jobs"]["cluster"]["steps"] if "actions/cache" in step.get("uses", ""))
+    cache = GITLAB["cluster"]["cache"]
+    assert [restore["with"]["path"]] == [save["with"]["path"]] == cache["paths"]
+    assert restore["with"]["key"].startswith(restore["with"]["restore-keys"])
+    assert (save["if"], cache["when"]) == ("always()", "always")
+    assert steps("cluster")["Accept findings"] == GITLAB["cluster"]["script"][0]
+
+
+@pytest.mark.process
+def test_a_theft_between_two_jobs_fails_them_until_it_is_accepted(gateway, start_fake_qecs, tmp_path):
+    """Each job runs on a new machine, which has only the cache of the one before."""
+    server = start_fake_qecs()
+    wallets = {"ann": {"flx_balance": 90}, "bob": {"flx_balance": 10}}
+    lists = {"/wallets": wallets, "/transactions": [{"id": "t1", "sender": "ann", "receiver": "bob", "amount": 10}]}
+    usual_answer = server.get
+    server.get = lambda target: (200, body) if (body := lists.get(target.partition("?")[0])) else usual_answer(target)
+    (cached,) = GITLAB["cluster"]["cache"]["paths"]
+    script = "\n".join(GITLAB["cluster"]["script"]).replace("--allow-probes", "--only-ledger")
+    machines = []
+
+    def job(**variables):
+        folder = tmp_path / f"machine{len(machines)}"
+        folder.mkdir()
+        machine = Machine(gateway, server.url, folder)
+        if machines:
+            shutil.copytree(machines[-1].directory / cached, machine.directory / cached)
+        machines.append(machine)
+        return machine.run(script, **variables).returncode
+
+    assert job() == 0
+    wallets["bob"]["flx_balance"] += 5
+    assert [job(), job(), job(ACCEPT_REASON="refunded; ticket 7"), job()] == [20, 20, 0, 0]
 
 
 def test_no_pipeline_passes_after_iace_has_failed():
