@@ -6,6 +6,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from dataclasses import replace
 
+from controller.cluster.ledger.account_book import CONFIRM_S
 from controller.cluster.ledger.check_results import LEDGER_CHECKS, NO_HASHES, STATIC_WALLETS
 from controller.cluster.ledger.ledger_audit import LedgerAuditor
 from controller.cluster.ledger.replicas import BEHIND_S
@@ -131,7 +132,11 @@ def _audit_once(session: Session, auditor: LedgerAuditor) -> Ticking[list[CheckR
     else:
         limit = STATIC_WALLETS if auditor.has_static_wallets else NO_HASHES
         session.console.say(f"audited the ledger's transactions: {auditor.audited}; {limit}")
-    for _ in () if session.daemon else awaiting_balances(session, auditor):
+    for look, _ in enumerate(() if session.daemon else awaiting_balances(session, auditor)):
+        if not look and session.info.real_time:
+            session.console.say(
+                f"comparing the balances for {CONFIRM_S:g} to {BEHIND_S:g} s, since they may be lagging"
+            )
         yield from pause_between_looks(session)
         list(auditor.audit_round(session.plant, session.loop.now_s))
         for result in auditor.results:

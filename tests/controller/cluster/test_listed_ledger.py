@@ -116,6 +116,7 @@ def test_a_theft_between_two_runs_stays_until_it_is_undone_or_accepted(server, t
     """The verdict says what is taken on trust, and the journal has the reason."""
     code, causes = audit(server, tmp_path)
     assert (code, "taken on trust: the first balances that IACE saw of 2 accounts" in causes) == (0, True)
+    assert "comparing the balances for 30 to 120 s" in capsys.readouterr().err
     assert accept() == 1
     server.wallets["THIEF"] = {"flx_balance": 0.01}
     for _ in range(2):
