@@ -86,6 +86,27 @@ def test_measurements_outrank_a_wrong_affects():
     assert GovernedCase(case, with_hints=True).run(1800).case.values["threads"] == 6
 
 
+class ManyQueues(Program):
+    """Of twenty KPIs near their limits, one depends on the load."""
+
+    noise = 0.05
+
+    def __init__(self, _dice):
+        self.ranges = {f"threads{number}": Range(1, 40, 4) for number in range(10)}  # a case adds two
+        self.limits = {f"wait{number}_ms": 100.0 for number in range(20)}
+        self.affects = {}
+
+    def step(self, values, load, _work):
+        return dict.fromkeys(self.limits, 85.0) | {"wait0_ms": min(50.0 * load**3 * 4 / values["threads0"], 140.0)}
+
+
+def test_it_says_why_it_tries_nothing_if_every_step_is_too_risky():
+    stage = GovernedCase(case_of(ManyQueues))
+    reason = stage.until(E.HEALING_EXHAUSTED, 1200).data["reason"]
+    assert stage.state.trials == 0
+    assert "gain more than it risks; with `affects`" in reason
+
+
 def test_it_says_what_it_has_seen_when_it_gives_up_and_gives_a_receipt():
     stage = GovernedCase(case_of(Threads))
     reason = stage.until(E.HEALING_EXHAUSTED, 2400).data["reason"]

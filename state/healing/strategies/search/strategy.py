@@ -103,12 +103,18 @@ class SearchStrategy(Strategy):
         return Activity.SAVING_UP if search.looks.is_saving_up else Activity.RESTING
 
     def summary(self) -> str:
-        """What the search has tried and seen, and whether its budget is spent; "" if it has tried nothing."""
+        """What the search has tried and seen, and whether its budget is spent; "" if it has not begun."""
         search = self._search
-        seen = "" if search is None else observations(search)
-        if search is not None and search.looks.is_saving_up:
+        if search is None:
+            return ""
+        seen = observations(search)
+        if search.looks.is_saving_up:
             return "; ".join(filter(None, (seen, "further experiments could cost more than they are likely to gain")))
-        return seen
+        if seen or search.evidence is None:
+            return seen
+        reason = "no allowed step is likely to gain more than it risks"
+        has_hints = all(axis.affects for axis in search.space.axes)
+        return reason if has_hints else f"{reason}; with `affects` for each parameter, IACE knows where to begin"
 
     def follows(self, direction: str, proposal: str | None) -> bool:
         """A proposal with the direction `SEARCH` covers only its own values."""
