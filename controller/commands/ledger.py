@@ -10,7 +10,7 @@ from controller.commands.client import FINDING, show
 from controller.commands.controls import post
 from controller.runtime.data_dir import AUDITS
 from controller.runtime.operating_system import IS_POSIX
-from metrics.errors import ConfigInvalidError, NotLeaderError, NotPermittedError
+from metrics.errors import ConfigInvalidError, NotLeaderError, NotPermittedError, PlantUnavailableError
 
 
 def add_commands(commands: cli.Commands) -> None:
@@ -36,10 +36,19 @@ def _accept(options: argparse.Namespace) -> int:
     from controller.runtime.leadership.journal_access import DirectoryLease
 
     names_daemon = options.api or os.environ.get("IACE_API", "").strip()
-    if not names_daemon and (plants := audited_plants(options.data_dir)):
+    plants = [] if names_daemon else audited_plants(options.data_dir)
+    if plants:
         with suppress(NotLeaderError), DirectoryLease(options.data_dir):
             return _accept_stored(options, plants)
-    return post(options, ("control", "ledger", "accept"), {})
+    try:
+        return post(options, ("control", "ledger", "accept"), {})
+    except PlantUnavailableError as error:
+        if names_daemon or plants:
+            raise
+        raise PlantUnavailableError(
+            f"{options.data_dir} has no audit of a ledger: for the findings of `iace run`, name its directory with "
+            f"--data-dir. For those of a daemon, {error}"
+        ) from error
 
 
 def _accept_stored(options: argparse.Namespace, plants: list[str]) -> int:

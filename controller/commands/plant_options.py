@@ -27,13 +27,14 @@ def add_plant_options(parser: argparse.ArgumentParser) -> argparse._ArgumentGrou
     """Add the options that choose configuration and plant; returns the group of those that a fleet does not need."""
     qecs = parser.add_argument_group("options for QECS clusters and recordings")
     cli.add_argument(parser, "--config")
-    text = "what to govern: a simulated cluster (the default without a load balancer), a real one, servers, a recording"
-    cli.add_argument(qecs, "--plant {embedded,http,fleet,replay}", text)
+    text = """what to govern: a simulated cluster (the default without a load balancer), a real one, a program, servers,
+    or a recording"""
+    cli.add_argument(qecs, "--plant {embedded,http,program,fleet,replay}", text)
     cli.add_argument(
         qecs, "--from", "recording to replay: a file as `iace backtest` reads it, a run's number, influxdb"
     )
     cli.add_argument(qecs, "--as")
-    cli.add_argument(qecs, "--url URL", "address of a QECS cluster, or of Prometheus with --plant fleet")
+    cli.add_argument(qecs, "--url URL", "address of a QECS cluster, or of Prometheus with --plant program or fleet")
     cli.add_argument(qecs, "--nodes N", "nodes of the simulated cluster (default 50)")
     cli.add_argument(qecs, "--clusters N", "groups of nodes in the simulated cluster (default by its size)")
     cli.add_argument(qecs, "--seed N", "seed of the simulated cluster (default 0)")

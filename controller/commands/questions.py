@@ -102,11 +102,11 @@ def _status(options: argparse.Namespace) -> int:
 
 
 def print_end(options: argparse.Namespace, client: ApiClient) -> None:
-    """Print how the daemon ended, from its files, if it should run on this machine."""
+    """Print how the daemon ended, from its files, if it should run on this machine and has not answered."""
     from controller.commands.release import daemon_end, still_drained, still_on_trial
     from controller.views.api.auth import is_loopback
 
-    if is_loopback(urlsplit(client.url).hostname or ""):
+    if not client.has_answered and is_loopback(urlsplit(client.url).hostname or ""):
         lines = [*daemon_end(options.data_dir), *still_drained(options.data_dir), *still_on_trial(options.data_dir)]
         sys.stderr.writelines(f"{wrapped(harmless(line))}\n" for line in lines)
 

@@ -75,6 +75,8 @@ class ApiClient:
         NotPermittedError: the token would be sent unencrypted over the network.
     """
 
+    has_answered = False  # whether any request has succeeded
+
     def __init__(
         self, url: str, token: Token | None = None, deadline_s: float = DEADLINE_S, *, owner_file: Path | None = None
     ) -> None:
@@ -208,6 +210,7 @@ class ApiClient:
             raise NotPermittedError(f"{reason}; name a token's file with --token-file, or set IACE_TOKEN{owner}")
         if answer.status != HTTPStatus.OK:
             raise ApiRefusedError(answer.status, cast("Error", parsed))
+        self.has_answered = True
         return parsed
 
     def _parsed(self, raw: bytes) -> Json:

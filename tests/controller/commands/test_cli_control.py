@@ -452,6 +452,21 @@ def test_where_nothing_answers_it_is_69(capsys):
             assert expected in capsys.readouterr().err
 
 
+def test_a_daemon_of_another_version_is_not_called_dead(capsys, monkeypatch):
+    monkeypatch.setattr("controller.commands.release.daemon_end", lambda _: ["IACE does not answer"])
+    with AnswersServer() as other:
+        other.body = b"{}"
+        assert main(["status", "--api", other.url]) == 69
+    assert "does not answer" not in capsys.readouterr().err
+
+
+def test_accepting_findings_without_an_audit_asks_for_its_directory(capsys, monkeypatch, tmp_path):
+    monkeypatch.delenv("IACE_API", raising=False)
+    monkeypatch.setenv("IACE_API__PORT", "0")
+    assert main(["ledger", "accept", "--reason", "ticket 7", "--data-dir", str(tmp_path / "empty")]) == 69
+    assert "has no audit of a ledger" in capsys.readouterr().err
+
+
 def test_a_token_is_not_sent_in_clear_to_another_machine():
     """Plain http is for this machine alone."""
     with pytest.raises(NotPermittedError, match="use https"):
