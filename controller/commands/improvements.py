@@ -6,10 +6,15 @@ import re
 import sys
 import time
 from contextlib import closing, suppress
+from typing import TYPE_CHECKING, cast
 
 from controller.commands import parser as cli
 from controller.commands.client import client_of, show
 from controller.commands.controls import add_control, post, send
+from metrics.errors import PlantUnavailableError
+
+if TYPE_CHECKING:
+    from controller.views.api.client import ApiClient, Json
 
 # The same values as in the API's `ProposalsQuery`, which is slow to import.
 PROPOSAL_STATUSES = (
@@ -77,7 +82,16 @@ def _try(options: argparse.Namespace) -> int:
     answer = client.post("api", "trials", body=body, key=str(uuid.uuid4()))
     if options.no_wait:
         return show(options, answer, "tables.printable", answer["text"])
-    name = answer["proposal"]
+    try:
+        proposal = _await_verdict(client, answer["proposal"])
+    except PlantUnavailableError:
+        sys.stderr.write(f"iace: {answer['proposal']} has no verdict; IACE rolls an unfinished trial back\n")
+        raise
+    return show(options, proposal, "tables.proposal") or int(proposal["status"] not in ("verified", "kept"))
+
+
+def _await_verdict(client: ApiClient, name: str) -> Json:
+    """The proposal once it has an outcome; meanwhile print what it waits for."""
     last_progress = ""
     while "outcome" not in (proposal := client.get("api", "proposals", name)["proposal"]):
         state = client.get("api", "control", "state")["data"]
@@ -87,7 +101,7 @@ def _try(options: argparse.Namespace) -> int:
             sys.stderr.write(f"iace: {progress}\n")
         last_progress = progress
         time.sleep(POLL_S)
-    return show(options, proposal, "tables.proposal") or int(proposal["status"] not in ("verified", "kept"))
+    return cast("Json", proposal)
 
 
 def _decide(options: argparse.Namespace) -> int:

@@ -156,7 +156,9 @@ def proposal(document: ProposalFields) -> RenderableType:
     if anchor := document.get("anchor"):
         lines.append(f"anchored at journal event {anchor.get('seq')}, {anchor.get('hash')}")
     parts += [Padding.indent(plain(line), 2 + len(line) - len(line.lstrip())) for line in lines]
-    for command in document.get("commands") or ():
+    commands = document.get("commands") or []
+    still_useful = {"proposed": commands, "approved": commands[1:]}  # the first one approves it
+    for command in still_useful.get(document.get("status", "proposed"), ()):
         # Each command stays on one line, so that it can be copied into a shell.
         text = f"\n# {printable(str(command.get('does')))}\n{command.get('command')}"
         parts.append(Text(text, no_wrap=True, overflow="ignore"))

@@ -13,11 +13,12 @@ from typing import TYPE_CHECKING, Any
 import numpy as np
 
 from controller.config.files import DEFAULT_FILE
+from controller.config.policies import healing_policy
 from controller.config.settings import Config
 from controller.loop.proposal_terms import MANUAL, RELOAD, TRIAL
 from controller.proposals.documents import EvidenceFields, TrendFields
 from controller.proposals.expected_effects import Confidence, Estimate, SettingsReplay, not_estimated
-from controller.views.report.event_text import named, sentence, times
+from controller.views.report.event_text import brief_value, named, sentence, times
 from controller.views.report.run_record import RunRecord
 from metrics.kpi import Kpi, KpiStatus, Limit, Side
 from metrics.limit_forecast import LimitForecast
@@ -25,7 +26,7 @@ from metrics.number_text import counted, quantity
 from metrics.observation import Floats
 from metrics.parameters import Parameters
 from metrics.shell_text import iace_command
-from state.journal.records import FORECAST, GroupState
+from state.journal.records import APPROVED_SEARCH, FORECAST, GroupState
 from state.journal.repair_records import RepairRecord
 from state.journal.replay import DOUBTS
 from state.machine.event import Phase
@@ -196,14 +197,16 @@ def instructions_for(finding: Finding, config: Config, command: str, config_file
 
 
 def _trial(finding: Finding, config: Config, command: str) -> Instructions:
-    healing = config.healing
-    old = ", ".join(f"{name} {quantity(value)}" for name, (value, _) in finding.parameters.items())
+    healing, notations = config.healing, healing_policy(config).notations
+    old = ", ".join(f"{name} {brief_value(name, value, notations)}" for name, (value, _) in finding.parameters.items())
     verification = (
         f"a trial, measured for {healing.measure_ticks} ticks once it acts. It is kept if the limits hold, or if the "
         "KPIs are better beyond their noise"
     )
     if finding.direction == FORECAST:
         verification += ". Ahead of a forecast, it is enough that the limits hold"
+    elif finding.direction == APPROVED_SEARCH:
+        verification = "a step back from each new value, which shows whether the KPIs depend on it"
     rollback = f"automatically back to {old} unless the trial is kept; if the rollback fails, IACE enters SAFE_MODE"
     if command == GOVERN:
         commands: tuple[tuple[str, str], ...] = (

@@ -78,10 +78,15 @@ def _try(
     unhealthy = f"{', '.join(situation.unhealthy)} ended outside limits."
     if change.direction == APPROVED_SEARCH:
         estimate = not_estimated("IACE has no model of this, and has not measured these values")
-        notations = healing_policy(situation.config).notations
-        title = f"Search for better values, from {changes(old_values, new_values, record.system, notations)} on"
+        policy = healing_policy(situation.config)
+        first_step = changes(old_values, new_values, record.system, policy.notations)
+        title = f"Search for better values, beginning with {first_step}"
+        ranges = ", ".join(
+            f"{axis.name} between {axis.notation.text(axis.low)} and {axis.notation.text(axis.high)}"
+            for axis in policy.of_group(policy.group_of(changed)).with_approval().movable(parameters)
+        )
         summary = (
-            f"{unhealthy} IACE would move the parameters in small steps within their ranges, and follow the KPIs. "
+            f"{unhealthy} IACE would take small steps and follow the KPIs, with {ranges}. "
             "It keeps only values that it proves better, and otherwise restores the present ones."
         )
     else:

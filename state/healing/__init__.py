@@ -36,6 +36,7 @@ class Activity(StrEnum):
     MEASURING = "measuring its best values"
     SAVING_UP = "resting, since its budget is spent"
     RESTING = "resting, with a limit broken"
+    AWAITING_APPROVAL = "waiting for your approval"
 
 
 @dataclass(frozen=True, slots=True)

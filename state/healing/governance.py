@@ -7,7 +7,7 @@ from typing import Unpack
 from metrics.parameters import Parameters
 from state.action import RESTART, Refusal, Reply
 from state.governor_inputs import Assessed, Draft, Replied, Unmeasured
-from state.healing import Activity, Change, Trials, other_writers, silence
+from state.healing import TRIAL_APPROVAL, Activity, Change, Trials, other_writers, silence
 from state.healing.failed_rollback import RollbackRepeater
 from state.healing.runner import STEP_KEY, TrialRunner
 from state.healing.strategies.restore import WORSE
@@ -36,12 +36,14 @@ class TrialGovernance(Trials):
         self._cadence = silence.Cadence(system.policy)
         self._repeater = RollbackRepeater()
         self._idle_ticks = 0
+        self._awaits_approval = False  # in the latest tick
         self._refusal = ""  # the system's reason, if it has refused the latest step
         self._observation_count = 0  # since the system was reached
 
     def count(self, tick: Assessed, *, doubted: bool = False) -> None:
         """Add the tick's KPIs; `doubted` ones are unknown."""
         self._observation_count += 1
+        self._awaits_approval = False
         self._present = tick.parameters
         if self._runner is not None:
             self._runner.show(tick.parameters)
@@ -125,6 +127,7 @@ class TrialGovernance(Trials):
             elif refusal is not None and need.subject:
                 if refusal.guard == other_writers.OTHER_WRITER and need.breached and not is_paused:
                     self._report_exhaustion(draft, tick, other_writers.REASON)
+                self._awaits_approval = refusal.guard == TRIAL_APPROVAL
                 draft.refuse(refusal)
 
     def carry_out(
@@ -183,7 +186,7 @@ class TrialGovernance(Trials):
 
     def activities(self) -> Mapping[str, Activity]:
         """What the search is doing."""
-        return {"": self._system.search.activity}
+        return {"": Activity.AWAITING_APPROVAL if self._awaits_approval else self._system.search.activity}
 
     @contextmanager
     def _open_trial(self, draft: Draft) -> Iterator[TrialRunner | None]:

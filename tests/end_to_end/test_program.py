@@ -4,6 +4,7 @@ import json
 import re
 import signal
 import socket
+import time
 
 import pytest
 
@@ -97,10 +98,15 @@ def test_an_owner_reads_no_word_of_qecs(owner, tmp_path):
         for command in (["status"], ["explain", "wait_ms"], ["explain", "nothing"], ["proposals", "show", proposal]):
             owner.ask(*command)
         assert "needs your approval" in owner.ask("explain", "pool").out
+        until(lambda: "waiting for your approval" in owner.ask("status").out)
         assert owner.ask("proposals", "approve", proposal, "--reason", "test").code == 0
         owner.wait_for("trial 1 is kept")
+        assert re.search(r"trial 1 goes on: pool \d+ → \d+: it may be better", owner.log())
+        finished = " ".join(owner.ask("proposals", "show", proposal).out.split())
+        assert "pool between 2 and 80" in finished
+        assert "proposals approve" not in finished
         healed = program.parameters["pool"]
-        assert f"pool = {healed} (healed; your value is 5)" in owner.ask("explain", "pool").out
+        assert f"pool = {healed} (set by IACE; your value is 5)" in owner.ask("explain", "pool").out
         assert re.search(rf"kept: pool 5 → {healed}\s.*KPIs: wait_ms 60 → \d", owner.ask("report").out, re.DOTALL)
         for command in (["status"], ["history"], ["anomalies"], ["watch", "--ticks", "1"], ["journal", "show"]):
             owner.ask(*command)
@@ -125,6 +131,24 @@ def test_an_owner_reads_no_word_of_qecs(owner, tmp_path):
     assert {check["status"] for phase in healing.report["phases"] for check in phase["checks"]} == {"passed"}
     lines = (line for text in owner.texts for line in text.replace(str(tmp_path), "").splitlines())
     assert [line for line in lines if QECS_WORDS.search(PERMANENT_NAMES.sub("", line))] == []
+
+
+def test_the_report_shows_what_a_stop_has_interrupted(owner, start_iace, tmp_path):
+    """It has the values on trial, and the time without IACE. The waiting command says that it has no verdict."""
+    with ServedProgram(lambda _: {"wait_ms": 3, "query_ms": 44}, {"pool": 5}) as program:
+        owner.configure(program.url, DECLARATIONS + "[healing]\nmeasure_ticks = 3000\n")
+        owner.govern()
+        options = ("--reason", "test", "--data-dir", tmp_path / "data")
+        waiting = start_iace("proposals", "try", "pool=9", *options, cwd=tmp_path / "waiting")
+        owner.wait_for("trial 1: pool 5 → 9")
+        owner.stop()
+        assert "has no verdict" in waiting.finish().err
+        time.sleep(1.0)  # shorter interruptions are not listed
+        owner.govern("the API answers")
+        until(lambda: "IACE did not govern from" in owner.ask("report").out)
+        assert "tried: pool 9" in owner.ask("report").out
+        assert program.parameters == {"pool": 5}
+        owner.stop()
 
 
 def test_names_of_qecs_mean_nothing_for_a_program(owner):

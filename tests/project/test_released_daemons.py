@@ -174,7 +174,7 @@ def test_a_daemon_continues_trials_proposals_and_a_page(open_sample):
     sample.start_system(25701)
     sample.start_daemon()
     until(lambda: sample.read("system.json")["parameters"] == BEFORE_TRIAL)
-    until(lambda: "pool_size = 9 # healed, yours was 5" in sample.run("status").out)
+    until(lambda: "pool_size = 9 # set by IACE, yours was 5" in sample.run("status").out)
     usual = {parameter["name"]: parameter["usual"] for parameter in sample.query("status")["tunables"]}
     assert usual == {"pool_size": 5, "cache_mb": None}
     proposals = {proposal["id"]: proposal for proposal in sample.query("proposals", "list")}

@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING
 
 from rich.console import Group, RenderableType
 
-from controller.commands.tables import line, problem_report, section, styled, when
+from controller.commands.tables import line, plain, problem_report, section, styled, when
 from metrics.notation import Notation
 from metrics.number_text import counted, quantity
 
@@ -14,6 +14,7 @@ if TYPE_CHECKING:
     from controller.views.answers.service_report import BeforeAfterFields, ProblemReportFields, ReportedTrialFields
 
 TRIALS_MAX = 20  # in a report; its JSON has all
+INTERRUPTIONS_MAX = 5
 _MODES = {
     "act": "IACE tries other values by itself when a limit breaks",
     "approve": "IACE tries other values after your approval, but steps back towards yours without it",
@@ -27,7 +28,11 @@ def report(document: ProblemReportFields) -> RenderableType:
     kept = sum(trial["outcome"] == "kept" for trial in trials)
     title = f"Healing: {counted(len(trials), 'trial')}, {kept or 'none'} kept" if trials else "Healing: no trial"
     shown = f"; the latest {TRIALS_MAX} follow" if len(trials) > TRIALS_MAX else ""
-    return Group(problem_report(document), styled(title + shown, "bold"), *_trial_lines(trials[-TRIALS_MAX:]))
+    gaps = (
+        plain(f"IACE did not govern from {when(gap, 'since')} until {when(gap, 'until')}")
+        for gap in document["interruptions"][-INTERRUPTIONS_MAX:]
+    )
+    return Group(problem_report(document), *gaps, styled(title + shown, "bold"), *_trial_lines(trials[-TRIALS_MAX:]))
 
 
 def parameter_lines(parameter: ExplainedParameterFields) -> Iterator[RenderableType]:
@@ -36,7 +41,8 @@ def parameter_lines(parameter: ExplainedParameterFields) -> Iterator[RenderableT
     value = "unknown" if parameter["value"] is None else text(parameter["value"])
     origin = "" if parameter["value"] is None else " (your value)"
     if parameter["usual"] is not None:
-        origin = f" ({'on trial' if parameter['is_on_trial'] else 'healed'}; your value is {text(parameter['usual'])})"
+        source = "on trial" if parameter["is_on_trial"] else "set by IACE"
+        origin = f" ({source}; your value is {text(parameter['usual'])})"
     yield styled(f"{parameter['name']} = {value}{origin}", "bold")
     whole = ", whole numbers" if parameter["whole"] else ""
     yield line(f"range: {text(parameter['min'])} to {text(parameter['max'])}{whole}")
@@ -52,6 +58,8 @@ def _trial_lines(trials: Sequence[ReportedTrialFields]) -> Iterator[RenderableTy
         outcome = trial["outcome"].replace("_", " ")
         yield line(f"trial {trial['trial']} at {when(trial, 'started')}, {outcome}: {values}")
         yield line(f"why: {trial['reason']}", indent=4)
+        if trial["tried"]:
+            yield line(f"tried: {trial['tried']}", indent=4)
         if trial["kpis"]:
             yield line(f"KPIs: {', '.join(map(_before_after, trial['kpis']))}", indent=4)
         if trial["result"]:

@@ -119,7 +119,7 @@ def _problem_lines(problems: Sequence[ProblemFields]) -> Iterator[RenderableType
 
 
 def _parameters(state: StateFields) -> Iterator[str]:
-    """The parameters that are healed, the owner's own, or not left to IACE, as lines that the owner can commit.
+    """The parameters that IACE has set, that the owner has declared, or that IACE may not set, as lines to commit.
 
     Each search follows its parameters.
     """
@@ -130,9 +130,9 @@ def _parameters(state: StateFields) -> Iterator[str]:
         if value is None or (usual is None and name in built_in and tunable["mode"] == "act"):
             continue
         text = Notation.of_json(tunable["notation"]).text
-        healed = "" if usual is None else f"healed, yours was {text(usual)}; "
+        origin = "" if usual is None else f"set by IACE, yours was {text(usual)}; "
         limits = f"{text(tunable['min'])} to {text(tunable['max'])}"
-        lines[name] = f"{name} = {text(value)}  # {healed}{limits}, mode {tunable['mode']}"
+        lines[name] = f"{name} = {text(value)}  # {origin}{limits}, mode {tunable['mode']}"
     for search in state.get("searches") or ():
         yield from (lines.pop(name) for name in search["parameters"] if name in lines)
         yield f"# for {', '.join(search['kpis'])}: {search['activity']}"

@@ -75,7 +75,7 @@ from metrics.store import damaged_files
 from metrics.store.budget import HistoryBudget
 from metrics.store.frame_stream import Telemetry
 from metrics.store.sqlite import DiskSpace, SqliteStore
-from metrics.time_text import duration
+from metrics.time_text import duration, iso_time
 from state.action import Command, DecideProposal
 from state.journal.journal import Journal
 from state.journal.records import SUBMITTED, NodeStatus, ProposalRecord, ProposalStatus
@@ -336,7 +336,12 @@ class DaemonQueries(ABC):
         with closing(self.history()) as store:
             period = self._period(self._status, last_s, store)
         problems = [problem.to_json() for problem in period.problems]
-        return {"since": period.since, "problems": problems, "trials": period.trials}
+        return {
+            "since": period.since,
+            "problems": problems,
+            "trials": period.trials,
+            "interruptions": [{"since": iso_time(start), "until": iso_time(end)} for start, end in period.gaps],
+        }
 
     def _period(self, status: DaemonStatus, last_s: float, store: SqliteStore) -> ReportedPeriod:
         period = self._reported_period

@@ -160,7 +160,15 @@ class ReportedTrialFields(TypedDict):
     result: Annotated[str | None, "Why it was kept or rolled back; null while it is open.", None]
     parameters: Annotated[list[BeforeAfterFields], "The parameters that its last step has changed."]
     change: Annotated[str, "The same as a text, with their units.", "pool_size 5 → 10"]
+    tried: Annotated[str, "The range of the values that its steps have set.", "pool_size 6 to 12"]
     kpis: Annotated[list[BeforeAfterFields], "The KPIs with a limit."]
+
+
+class InterruptionFields(TypedDict):
+    """A time in which IACE did not govern, so that it knows of no problem then."""
+
+    since: Annotated[str, "When it stopped, or lost its connection.", AT]
+    until: Annotated[str, "When it governed again.", LATER]
 
 
 class ProblemReportFields(TypedDict):
@@ -169,6 +177,7 @@ class ProblemReportFields(TypedDict):
     since: Annotated[str | None, "Start of the report.", AT]
     problems: Annotated[list[ReportedProblemFields], "Oldest first."]
     trials: Annotated[list[ReportedTrialFields], "The trials of parameters that began in the period, oldest first."]
+    interruptions: Annotated[list[InterruptionFields], "The times in which IACE did not govern, oldest first."]
 
 
 class ServiceActions(TypedDict):

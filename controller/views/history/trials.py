@@ -48,7 +48,7 @@ class Trials:
     Attributes:
         notations: how the values of their parameters are written.
         effects: "healed" or "improved", by the number of each kept trial that had such an effect.
-        moved: the parameters that any step of a trial has changed, by its number. A search may take a step back.
+        moved: by the number of a trial, all values that its steps have given to each parameter.
         was_undone: whether the owner's values had to return, because healing had made the system worse.
     """
 
@@ -57,7 +57,7 @@ class Trials:
         self._by_number: dict[int, TrialSummary] = {}
         self.notations: Notations = {}
         self.effects: dict[int, str] = {}
-        self.moved: dict[int, set[str]] = {}
+        self.moved: dict[int, dict[str, set[float]]] = {}
         self.was_undone = False
 
     @property
@@ -80,9 +80,10 @@ class Trials:
         elif is_a(event, ev.OfTrial) and (trial := self._by_number.get(event.data["trial"])):
             self._by_number[trial.trial] = _after(trial, event)
         if is_a(event, ev.TrialStep):
-            before = event.data["from"]
-            moved = (name for name, value in event.data["to"].items() if before.get(name) != value)
-            self.moved.setdefault(event.data["trial"], set()).update(moved)
+            moved = self.moved.setdefault(event.data["trial"], {})
+            for name, value in event.data["to"].items():
+                if event.data["from"].get(name) != value:
+                    moved.setdefault(name, set()).add(value)
         elif is_a(event, ev.TrialKept) and (event.data.get("improved") or event.data.get("healed")):
             self.effects[event.data["trial"]] = "improved" if event.data.get("improved") else "healed"
 

@@ -3,6 +3,7 @@
 from collections.abc import Collection, Iterable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass
+from itertools import pairwise
 
 from controller.views.past.documents import EventFields
 from controller.views.past.period import Period
@@ -11,8 +12,10 @@ from metrics.errors import BadDataError
 from metrics.time_text import iso_time, unix_time
 from state.journal.journal import Entry, Journal
 from state.machine import event_fields as ev
-from state.machine.event import Event
+from state.machine.event import Event, EventKind
 from state.machine.event_fields import is_a
+
+STOPS = (EventKind.STOPPED, EventKind.RUN_ENDED, EventKind.PLANT_LOST)
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,6 +77,17 @@ def dated_events(entries: Iterable[Entry]) -> Iterator[PastEvent]:
             server = server or server_of_action.get(event.key, "")
             server_of_action[event.key] = server
         yield PastEvent(entry, unix_s, server, calendar)
+
+
+def restart_gaps(events: Iterable[PastEvent], calendar: PlantCalendar) -> Iterator[tuple[float, float]]:
+    """The span of Unix time before each restart in which IACE did not govern."""
+    for previous, past in pairwise(events):
+        if past.event.kind is EventKind.RESTARTED:
+            from_s, until_s = previous.unix_s or 0.0, past.unix_s or 0.0
+            if previous.event.kind not in STOPS:  # a crash leaves no event, but the plant's time stops
+                from_s = max(from_s, calendar.sample_unix_s(past.event.at_s) or from_s)
+            if until_s - from_s >= 1.0:
+                yield from_s, until_s
 
 
 def _named_subject(event: Event) -> str:

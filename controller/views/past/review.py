@@ -4,7 +4,6 @@ import math
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
-from itertools import pairwise
 from typing import NamedTuple
 
 from controller.runtime.clock import utc_offset_s
@@ -15,7 +14,7 @@ from controller.views.history.trials import Trials
 from controller.views.past.counter_sums import service_of_server
 from controller.views.past.disturbances import BadTime, bad_times, failing_times
 from controller.views.past.episodes import ROUTINE, Episode, episodes_by_server
-from controller.views.past.events import PastEvent
+from controller.views.past.events import STOPS, PastEvent, restart_gaps
 from controller.views.past.repairs import failed_programs
 from controller.views.past.service_counts import Course, Instant, StoredCounts
 from controller.views.report.page import Span
@@ -55,7 +54,6 @@ UNLISTED = frozenset(
         E.WINDOW_ENDED,
     }
 )
-_STOPS = (E.STOPPED, E.RUN_ENDED, E.PLANT_LOST)
 
 
 @dataclass(slots=True)
@@ -499,12 +497,6 @@ def _gaps(
     events: Sequence[PastEvent], calendar: PlantCalendar, recorded_until: Instant, end: Instant
 ) -> Iterator[Span]:
     """The times before each restart, and after the last record, in which IACE did not govern."""
-    for previous, past in pairwise(events):
-        if past.event.kind is E.RESTARTED:
-            from_s = instant_of(previous).unix_s
-            if previous.event.kind not in _STOPS:  # a crash leaves no event, but the plant's time stops
-                from_s = max(from_s, calendar.sample_unix_s(past.event.at_s) or from_s)
-            if instant_of(past).unix_s - from_s >= 1.0:
-                yield from_s, instant_of(past).unix_s
-    if events[-1].event.kind in _STOPS or end.unix_s - recorded_until.unix_s > SILENT_S:
+    yield from restart_gaps(events, calendar)
+    if events[-1].event.kind in STOPS or end.unix_s - recorded_until.unix_s > SILENT_S:
         yield recorded_until.unix_s, end.unix_s

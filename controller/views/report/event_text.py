@@ -671,7 +671,8 @@ def lines(proposal: Json) -> Iterator[str]:
     """Describe the change, its expected effect, its verification, its rollback and its outcome."""
     entries = proposal.get("optimisation") or ()
     for entry in entries:
-        yield f"{entry.get('name')}: {_value(entry.get('from'))} → {_value(entry.get('to'))}"
+        if entry.get("target") != "parameter":  # the title has these, with their units
+            yield f"{entry.get('name')}: {_value(entry.get('from'))} → {_value(entry.get('to'))}"
     for entry in entries[:1]:  # all changes share these
         risk = entry.get("risk") or {}
         yield f"  expected: {expected(proposal.get('expectation') or {})}"

@@ -3,8 +3,10 @@
 from collections import defaultdict
 from collections.abc import Callable, Iterable
 from functools import cache
+from itertools import pairwise
 
 from controller.views.history.history import History
+from controller.views.past.events import dated_events, restart_gaps
 from controller.views.report.reported_trials import reported_trials
 from controller.views.status.daemon_status import DaemonStatus
 from controller.views.status.problem_texts import opening_events
@@ -27,6 +29,7 @@ class ReportedPeriod:
         histories: by service, that of its servers.
         zone_shifts: the events that have begun one, in any service.
         problems: those that were reported, with the present `problems` that have begun before the period.
+        gaps: the Unix times in which IACE did not govern.
         trials: those of parameters that have begun in the period.
         series: by service, the names of the series with its servers' bad requests.
     """
@@ -45,7 +48,10 @@ class ReportedPeriod:
         self.from_s = max(status.now_s - last_s, first_s)
         # The first event may have no time.
         self.since = max(status.calendar.iso(at_s) or "" for at_s in (self.from_s, first_s)) or None
-        events = [entry.event for entry in journal.entries(journal.first_seq_from(self.from_s))]
+        entries = list(journal.entries(journal.first_seq_from(self.from_s)))
+        restarts = (pair for pair in pairwise(entries) if pair[1].event.kind is EventKind.RESTARTED)
+        self.gaps = [gap for pair in restarts for gap in restart_gaps(dated_events(pair), status.calendar)]
+        events = [entry.event for entry in entries]
         service_of = _services_of_servers(status, events)
         self.histories = _by_service(status, events, service_of)
         whole = History.of(event for event in events if not event.subject)

@@ -129,9 +129,8 @@ def test_a_change_has_an_effect_for_each_parameter(healthy_run):
     assert proposal["expectation"]["method"] == "gray_box"
     assert "ends early" in first["risk"]["because"]
     assert first["rollback"].startswith("automatically back to lambda1 0.3, lambda2 0.35")
-    text = list(lines(proposal))
-    assert text[0] == f"lambda1: 0.3 → {first['to']:.4g}"
-    assert text[len(proposal["optimisation"])].startswith("  expected: coherence ")
+    assert f"λ1 0.3 → {first['to']:.4g}" in proposal["title"]
+    assert next(lines(proposal)).startswith("  expected: coherence ")
 
 
 def test_no_change_is_proposed_without_an_expected_benefit(healthy_run):
