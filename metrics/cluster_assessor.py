@@ -22,7 +22,6 @@ from metrics.gravity import node_comparison as gravity
 from metrics.gravity.bad_sensors import BadSensors
 from metrics.gravity.common_drift import CommonDrift
 from metrics.gravity.corrected_kpis import CorrectedKpis
-from metrics.gravity.defaults import EVIDENCE_TICKS, GRAVITY_CRITICAL, GRAVITY_UNIT, WARM_UP_S
 from metrics.gravity.node_comparison import FieldReading
 from metrics.gravity.reported_gravity import GravityBursts, with_reported_gravity, without_accused
 from metrics.gravity.reported_signals import ReportedSignals
@@ -35,6 +34,7 @@ from metrics.limit_forecast import LimitForecaster
 from metrics.observation import ClusterId, Floats, NodeSignals, Observation, in_both
 from metrics.sensor_limits import DISAGREEMENT_MAX
 from metrics.weak_service import WeakServiceWatch
+from metrics.well_defaults import EVIDENCE_TICKS, GRAVITY_CRITICAL, GRAVITY_UNIT, WARM_UP_S
 
 STABLE_ORDER_MIN = 0.90  # order parameter from which a cluster counts as stable
 STABLE_TAU_TICKS = 15.0

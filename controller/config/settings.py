@@ -21,7 +21,6 @@ from controller.runtime.endpoint import Endpoint
 from controller.runtime.settings_section import Section, number as _number
 from controller.runtime.suggestions import suggestion
 from controller.sources.settings import FleetSettings
-from metrics.gravity.defaults import EVIDENCE_TICKS, GRAVITY_CRITICAL, GRAVITY_UNIT, WARM_UP_S
 from metrics.kpi import (
     CATALOGUE,
     ERROR_RATIO,
@@ -36,6 +35,7 @@ from metrics.kpi import (
     declared,
     with_limits,
 )
+from metrics.well_defaults import EVIDENCE_TICKS, GRAVITY_CRITICAL, GRAVITY_UNIT, WARM_UP_S
 from state.defaults import FLAP_OFFENCES, ClusterHealingDefaults, HealingDefaults, IsolationDefaults, ModeName
 
 _ISOLATION = IsolationDefaults()

@@ -36,11 +36,11 @@ from numpy.typing import NDArray
 from metrics.averages import NORMAL_MAD, gap_weight, median
 from metrics.figures import SERVICE_COMPONENT, SYMPTOMS
 from metrics.findings import SILENT_TICKS, Check, Finding, Findings, Verdict
-from metrics.gravity.defaults import EVIDENCE_TICKS, GRAVITY_CRITICAL, GRAVITY_UNIT
 from metrics.number_text import percent
 from metrics.observation import Bools, Floats, Indices, NodeSignals, Observation, ReportedGravity, Topology, in_both
 from metrics.sensor_limits import COUNT_MAX
 from metrics.small_arrays import clipped
+from metrics.well_defaults import EVIDENCE_TICKS, GRAVITY_CRITICAL, GRAVITY_UNIT
 
 Vectors = NDArray[np.complex128]
 

@@ -30,9 +30,9 @@ from numpy.typing import NDArray
 
 from metrics.findings import Findings
 from metrics.fleet.windows import USUAL_WINDOWS_S, WINDOW_SCRAPES
-from metrics.gravity.defaults import GRAVITY_CRITICAL
 from metrics.kpi import ERROR_RATIO
 from metrics.observation import Floats, ServiceId, Topology
+from metrics.well_defaults import GRAVITY_CRITICAL
 from state.defaults import FLAP_OFFENCES, IsolationDefaults
 from state.governor_inputs import ServicePart
 from state.journal.records import DurableState

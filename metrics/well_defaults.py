@@ -1,4 +1,4 @@
-"""Holds the defaults of `[gravity]`, apart from the field itself, so that the settings load without NumPy."""
+"""Holds the defaults of `[gravity]`, apart from the field itself, so that settings and fleets need not load it."""
 
 GRAVITY_CRITICAL = 1.5  # G_CRIT: no healthy node-tick of 7 million exceeded 1.35
 GRAVITY_UNIT = 0.40  # g0 in a healthy environment
