@@ -5,10 +5,10 @@ import pytest
 
 from metrics.cluster_assessor import Assessor
 from metrics.cluster_diagnosis import likely_cause
-from metrics.gravity.defaults import GRAVITY_CRITICAL
 from metrics.observation import SIGNAL_NAMES, NodeSignals, Observation, Topology
 from metrics.parameters import Parameters
 from metrics.weak_service import WeakServiceWatch
+from metrics.well_defaults import GRAVITY_CRITICAL
 from qecs.cluster import Cluster
 from qecs.faults import Fault
 

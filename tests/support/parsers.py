@@ -36,6 +36,7 @@ from controller.runtime.endpoint import parse_endpoint, parse_webhook
 from controller.runtime.http_client import Answer
 from metrics import time_text
 from metrics.errors import BadDataError, ConfigInvalidError, PlantError
+from metrics.server_choice import Chooser
 from testbed.simulated import log_lines
 
 ALL = GovernedBackends(patterns=("all",))
@@ -265,7 +266,11 @@ PARSERS = {
     "urls": Parser(of_text(parse_endpoint), (ConfigInvalidError,), ("https://[::1]:9090/prefix",)),
     "webhooks": Parser(of_text(parse_webhook), (ConfigInvalidError,), ("https://user:word@localhost/hook?a=b",)),
     "marks": Parser(of_text(marks), (), (MARK, f"100/5/0.1/{MARK}")),
-    "command": Parser(of_text(command._parse), (ValueError,), (f"web1 isolated 10.0.0.1:80 {MARK} weight=2 note=1/2",)),
+    "command": Parser(
+        of_text(lambda text: command._parse(text, Chooser.NOTHING)),
+        (ValueError,),
+        (f"web1 isolated 10.0.0.1:80 {MARK} weight=2 note=1/2",),
+    ),
     "haproxy counters": Parser(
         of_text(lambda text: stats.parse(text, 0.0, ALL)),
         (PlantError,),

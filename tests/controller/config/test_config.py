@@ -13,8 +13,8 @@ from controller.config.service_texts import annotation_problem, service_settings
 from controller.config.settings import Config, PlantSettings
 from controller.runtime.settings_section import as_table
 from metrics.errors import ConfigInvalidError
-from metrics.gravity.defaults import GRAVITY_CRITICAL
 from metrics.kpi import CATALOGUE
+from metrics.well_defaults import GRAVITY_CRITICAL
 from state.nodes.isolation import IsolationPolicy, Mode
 from state.qecs.declarations import ClusterPolicy
 from testbed.repository import DOCS

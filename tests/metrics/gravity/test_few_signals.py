@@ -6,8 +6,8 @@ import numpy as np
 import pytest
 
 from metrics.cluster_assessor import Assessor
-from metrics.gravity.defaults import GRAVITY_CRITICAL
 from metrics.observation import SIGNAL_NAMES, NodeSignals, Observation, Topology
+from metrics.well_defaults import GRAVITY_CRITICAL
 
 COUNT = 8
 TOPOLOGY = Topology(tuple(f"n{index}" for index in range(COUNT)), ("cluster",), np.zeros(COUNT, np.int32))

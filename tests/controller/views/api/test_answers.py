@@ -114,6 +114,7 @@ def test_mypy_refuses_a_misspelt_key(tmp_path):
         'print(node.get("gravty"))\n'
         'print(node.get("gravity"))\n'
     )
-    command = [sys.executable, "-m", "mypy", "--cache-dir", tmp_path / "cache", source]
+    # Workers would write their status files into the checkout, which fails the tests that run meanwhile.
+    command = [sys.executable, "-m", "mypy", "--num-workers=0", "--cache-dir", tmp_path / "cache", source]
     output = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False).stdout
     assert [line.split(":")[1] for line in output.splitlines() if ": error:" in line] == ["2", "3", "4"]
