@@ -1,6 +1,6 @@
 """Draws docs/pictures/program.png: the real HAProxy of `make demo-heal`, with IACE and without it.
 
-It takes five minutes, and prints the status that the README quotes. The times are those that the clients have measured.
+It takes five minutes, and prints the log and the status that the README quotes. The times are those that the clients have measured.
 """
 
 import tempfile
@@ -23,7 +23,7 @@ def draw(directory: Path) -> bytes:
     """Run both programs through the trouble, and return the picture as PNG."""
     with Proxy(directory / "governed") as governed, Proxy(directory / "alone") as alone:
         governed.monitor(SCRAPE_S)
-        governed.govern()
+        daemon = governed.govern()
         trouble_s = time.time() + CALM_S
         seconds = range(-CALM_S + STEP_S, TROUBLE_S + 1, STEP_S)
         values = []
@@ -34,7 +34,7 @@ def draw(directory: Path) -> bytes:
                 alone.begin_trouble()
             values.append(governed.value())
         time.sleep(LAST_ANSWERS_S)
-        print(governed.iace("status").stdout)
+        print(daemon.output(), governed.iace("status").stdout)
         figure, (times, parameter) = chart.stacked(9.0, [1.9, 1.1], top=0.5, bottom=0.5)
         for stack, label, colour in ((alone, "without IACE", WITHOUT_COLOUR), (governed, "with IACE", chart.LINE)):
             means_ms = [stack.mean_ms(trouble_s + second - STEP_S, trouble_s + second) for second in seconds]

@@ -70,6 +70,13 @@ def test_a_dry_run_gates_by_the_kpis_and_changes_nothing(stack):
     assert stack.iace("run", "--dry-run", "--ticks", "5").returncode == 61
 
 
+@pytest.mark.parametrize("stack", [Proxy], indirect=True)
+def test_a_server_that_answers_nothing_breaks_a_limit(stack):
+    """HAProxy's mean times stay at their last values then, which may be healthy."""
+    stack.WORK_S = 600.0
+    until(lambda: "Warning: failed_share" in stack.iace("doctor").stdout, lambda: stack.iace("doctor").stdout)
+
+
 @pytest.mark.xdist_group(GROUP)
 @pytest.mark.parametrize("stack", [Cache], indirect=True)
 def test_kubectl_scales_a_deployment_as_the_manual_shows(stack):
