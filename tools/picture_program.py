@@ -1,6 +1,7 @@
 """Draws docs/pictures/program.png: the real HAProxy of `make demo-heal`, with IACE and without it.
 
-It takes five minutes, and prints the log and the status that the README quotes. The times are those that the clients have measured.
+It takes five minutes, and prints the log and the status that the README quotes. The times are those that the
+clients have measured.
 """
 
 import tempfile
