@@ -53,6 +53,7 @@ RELEASES = (
     "86561589",
     "90002b9a",
     "09ab010d",
+    "c5828a2b",
 )
 NGINX, HAPROXY = "75d583df/nginx", "75d583df/haproxy"  # that release has a folder for each balancer
 REPAIRS, CLUSTER = "471ceaa2/haproxy", "471ceaa2/qecs"
@@ -64,6 +65,7 @@ RELAPSES, UPGRADED = "86561589/haproxy", "86561589/upgraded"
 SEARCH, OVERDRAFT = "86561589/search", "86561589/failed"
 PROBLEMS, UNDONE = "90002b9a/haproxy", "90002b9a/cluster"
 OWN_KPIS, THEFT, OUTAGE = "09ab010d/own", "09ab010d/ledger", "09ab010d/haproxy"
+PROGRAM, ASSETS, SPARED = "c5828a2b/program", "c5828a2b/ledger", "c5828a2b/haproxy"
 DAEMONS = {
     "6d8effc": "6d8effc/govern-data",
     **{release: f"{release}/fleet-data" for release in RELEASES[1:4]},
@@ -84,6 +86,9 @@ DAEMONS = {
     OWN_KPIS: f"{OWN_KPIS}/own-data",
     THEFT: f"{THEFT}/ledger-data",
     OUTAGE: f"{OUTAGE}/haproxy-data",
+    PROGRAM: f"{PROGRAM}/program-data",
+    ASSETS: f"{ASSETS}/ledger-data",
+    SPARED: f"{SPARED}/haproxy-data",
 }
 DRAINED, LOWERED = "web/127.0.0.1:38757", "pair/127.0.0.1:39787"  # at that nginx
 
@@ -169,6 +174,9 @@ def test_the_samples_have_no_paths_of_a_workplace(stored, release):
         (f"{DAEMONS[OWN_KPIS]}/govern", 78, "7a530e7cbf902c0d5a06e7469028958f91327830a4635f35d0225d08a780ca70"),
         (f"{DAEMONS[THEFT]}/govern", 6, "3a37d2670caae6d38b1b01cc0bc9b4c520e5750da60436367a02d40bbcbcce4e"),
         (f"{DAEMONS[OUTAGE]}/govern", 18, "783766e679e1d2f858abe0eaee5f690364036389d6db373d1dce17ac63d5c788"),
+        (f"{DAEMONS[PROGRAM]}/govern", 56, "ee2e39711839b35b612259b7c146a541a17534c8f4fc1713db87c554bb3c570f"),
+        (f"{DAEMONS[ASSETS]}/govern", 13, "bb68ff9416b3b17e066955c2bda7ddac11ed3540f2e11bdefc8fdb529f5a4bdb"),
+        (f"{DAEMONS[SPARED]}/govern", 12, "fd7a4a6a61fb43fc1423d297846a02ac59c5bfbfac9bbc60022ea43049552c43"),
     ],
 )
 def test_a_journal_is_whole(stored, journal, events, tip):
@@ -243,6 +251,10 @@ def test_a_daemon_goes_on_with_what_its_operators_had_decided(stored):
         (f"{DAEMONS[OWN_KPIS]}/govern", "hit_share", 1932, 0.898),
         (f"{DAEMONS[THEFT]}/govern", "gas", 293, None),
         (f"{DAEMONS[OUTAGE]}/govern", "error_ratio", 335, None),
+        (f"{DAEMONS[PROGRAM]}/govern", "hit_share", 389, 0.897),
+        (f"{DAEMONS[PROGRAM]}/govern", "wait_ms", 381, 23.223),
+        (f"{DAEMONS[ASSETS]}/govern", "gas", 389, 0.9686),
+        (f"{DAEMONS[SPARED]}/govern", "error_ratio", 180, None),
     ],
 )
 def test_telemetry_is_whole(stored, store, kpi, count, first):
@@ -274,7 +286,9 @@ def test_waiting_points_reach_influxdb(stored):
     assert len(sent) == 304
 
 
-@pytest.mark.parametrize("release", [*RELEASES[:4], NGINX, REPAIRS, COOKIES, STAGES, RELAPSES, PROBLEMS, OUTAGE])
+@pytest.mark.parametrize(
+    "release", [*RELEASES[:4], NGINX, REPAIRS, COOKIES, STAGES, RELAPSES, PROBLEMS, OUTAGE, SPARED]
+)
 def test_a_token_is_still_an_operators(stored, release):
     """Tokens remain valid after an upgrade."""
     token = (stored / release / "ops.token").read_text(encoding="utf-8").strip()
@@ -378,10 +392,7 @@ def test_a_configuration_is_read_without_a_complaint(stored, release, monkeypatc
 
 
 # What the last release offered and this one does not, with its name in the changelog's upgrade step.
-WITHDRAWN = {
-    "data.avoided.spared_range.most": "spared_range.most",
-    "data.totals.spared_range.most": "spared_range.most",
-}
+WITHDRAWN = {}
 
 
 @pytest.mark.proof
@@ -396,7 +407,8 @@ def test_nothing_that_was_offered_is_gone(tmp_path):
         RELEASED / RELEASES[-1] / "surface.json",
     ]
     result = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False, timeout=800)
-    assert [line.rpartition(": ")[2] for line in result.stdout.splitlines()] == list(WITHDRAWN), result.stderr
+    lines = [line.rpartition(": ")[2] for line in result.stdout.splitlines()]
+    assert lines == (list(WITHDRAWN) or ["everything is still there"]), result.stderr
     assert [name for name in WITHDRAWN.values() if f"`{name}`" not in (ROOT / "CHANGELOG.md").read_text()] == []
 
 
@@ -550,7 +562,12 @@ def test_a_daemon_knows_the_relapses_of_a_drained_server(stored):
 
 @pytest.mark.parametrize(
     ("release", "at"),
-    [(RELAPSES, "2027-01-04T12:48:17Z"), (PROBLEMS, "2027-01-05T11:07:11Z"), (OUTAGE, "2027-01-08T14:24:47Z")],
+    [
+        (RELAPSES, "2027-01-04T12:48:17Z"),
+        (PROBLEMS, "2027-01-05T11:07:11Z"),
+        (OUTAGE, "2027-01-08T14:24:47Z"),
+        (SPARED, "2027-01-10T08:43:32Z"),
+    ],
 )
 def test_an_incident_of_a_later_format_is_explained_and_saved(stored, release, at, capsys, tmp_path):
     """It needs no servers.db."""
@@ -564,7 +581,8 @@ def test_an_incident_of_a_later_format_is_explained_and_saved(stored, release, a
 
 
 @pytest.mark.parametrize(
-    ("release", "count"), [(RELAPSES, 3), (SEARCH, 2), (PROBLEMS, 2), (UNDONE, 1), (OWN_KPIS, 6), (OUTAGE, 3)]
+    ("release", "count"),
+    [(RELAPSES, 3), (SEARCH, 2), (PROBLEMS, 2), (UNDONE, 1), (OWN_KPIS, 6), (OUTAGE, 3), (PROGRAM, 2)],
 )
 def test_proposals_about_servers_and_searched_parameters_are_proven(stored, release, count):
     """The daemon's journal proves each of them, and the published schema accepts it."""
@@ -595,3 +613,11 @@ def test_a_cluster_remembers_a_harmful_setting_and_its_open_trial(stored):
     assert (state.healing.harmful["lambda1"], state.healing.harmful["lambda2"]) == (0.232, 0.234)
     assert (state.healing.delay_ticks, state.trial.number) == (30, 4)
     assert state.is_isolated("n3")
+
+
+def test_a_daemon_knows_its_drain_and_the_usual_response_time(stored):
+    """The service has no accepted slowness."""
+    assert state_of(stored, SPARED).stage_of("web/web3") is Stage.DRAINED
+    memories = UsualStore(stored / DAEMONS[SPARED] / "usual.db", "balancer").read()
+    assert memories.keys() == {"web"}
+    assert (round(memories["web"].present.calm_ms), memories["web"].present.accepted_ms) == (33, 0)

@@ -1,4 +1,4 @@
-"""Commands and daemons continue where release 09ab010d stopped, at the systems that its sample contains.
+"""Commands and daemons continue where releases 09ab010d and c5828a2b stopped, at the systems in their samples.
 
 Each system is the sample's `server.py`, which also keeps IACE's messages in `messages.jsonl`. IACE refuses a
 journal that belongs to another address, so each test keeps the sample's ports, in a network namespace of its own.
@@ -12,6 +12,7 @@ import subprocess
 import sys
 import time
 import tomllib
+import urllib.parse
 import urllib.request
 from contextlib import ExitStack, chdir
 from datetime import UTC, datetime
@@ -27,11 +28,19 @@ from testbed.repository import RELEASED, unpack
 
 pytestmark = [pytest.mark.process, pytest.mark.proof]
 
-UPGRADED_AT = datetime(2027, 1, 8, 14, 31, tzinfo=UTC)  # a minute after the sample's end, before its drain expires
+V3, V4 = "09ab010d", "c5828a2b"
+UPGRADED_AT = {  # about a minute after the sample's end, before its drain expires
+    V3: datetime(2027, 1, 8, 14, 31, tzinfo=UTC),
+    V4: datetime(2027, 1, 10, 8, 47, tzinfo=UTC),
+}
+DURING_WARNING = datetime(2027, 1, 10, 8, 42, tzinfo=UTC)  # the program's `IaceStepSilencedKpis` ends at 08:46:51
 LIFETIME_S = 900
 END_WAIT_S = 10  # the smallest `problems.end_wait_s`
 RECOVERY_MAX_S = 400  # an audit of the ledger, or a probation, comes before the end of a problem
 BEFORE_TRIAL = {"pool_size": 9, "cache_mb": 80.5}
+BEFORE_BOTH_TRIALS = {"cache_size": "144MB", "workers": 4, "batch": "large"}
+PROGRAM_URL, LEDGER_URL = "http://127.0.0.1:26001", "http://127.0.0.1:26101"
+SCRAPES_REQUIRED = 10
 SITECUSTOMIZE = """
 import time
 
@@ -43,9 +52,9 @@ time.clock_gettime = lambda clock: real_gettime(clock) + {shift_s} * (clock == t
 
 
 class Sample:
-    """One folder of the sample. IACE runs in it with a clock that starts at `UPGRADED_AT`."""
+    """One folder of a sample. IACE runs in it with a clock that starts at `upgraded_at`."""
 
-    def __init__(self, folder, start_iace, stack):
+    def __init__(self, folder, upgraded_at, start_iace, stack):
         self.folder = folder
         self._start_iace = start_iace
         self._stack = stack
@@ -53,21 +62,29 @@ class Sample:
         self._api = f"http://127.0.0.1:{tomllib.loads((folder / 'iace.toml').read_text())['api']['port']}"
         self._environment = {"PYTHONPATH": str(folder.parent), "IACE_PROBLEMS__END_WAIT_S": str(END_WAIT_S)}
         self._released_messages = len(self._read_messages())
-        shift_s = round(UPGRADED_AT.timestamp() - time.time())
+        shift_s = round(upgraded_at.timestamp() - time.time())
         (folder.parent / "sitecustomize.py").write_text(SITECUSTOMIZE.format(shift_s=shift_s))
-        for file in folder.glob("*/govern/*.json"):
+        for file in (folder / "iace.toml", *folder.glob("*/govern/*.json")):
             file.write_text(re.sub(r"/srv/\w+", str(folder), file.read_text()))
 
     def start_system(self, port):
         """Start `server.py`, and wait until it listens on `port`."""
         self._start([sys.executable, "server.py"], lambda: is_listening(port))
 
-    def start_haproxy(self):
-        """Start HAProxy with the state that it had at the end."""
+    def start_prometheus(self):
+        """Start Prometheus by the command in the first line of `prometheus.yml`, and wait for its first scrapes."""
+        _, program, *options = (self.folder / "prometheus.yml").read_text().splitlines()[0].split()
+        url = tomllib.loads((self.folder / "iace.toml").read_text())["plant"]["url"]
+        self._start([binary(program), *options], lambda: answers(f"{url}/-/ready"))
+        query = urllib.parse.urlencode({"query": f"sum_over_time(up[1h]) >= {SCRAPES_REQUIRED}"})
+        until(lambda: get(f"{url}/api/v1/query?{query}")["data"]["result"])
+
+    def start_haproxy(self, port):
+        """Start HAProxy with the state that it had at the end, and wait until it listens on `port`."""
         config = self.folder / "haproxy.cfg"
         loading = " server-state-file haproxy.state\ndefaults\n load-server-state-from-file global\n"
         config.write_text(config.read_text().replace("defaults\n", loading))
-        self._start([binary("haproxy"), "-db", "-f", config.name], lambda: is_listening(25600))
+        self._start([binary("haproxy"), "-db", "-f", config.name], lambda: is_listening(port))
 
     def weight(self, server):
         """The weight of a server at HAProxy."""
@@ -94,9 +111,13 @@ class Sample:
         return json.loads(self.run(*arguments, "--format", "json").out)
 
     def get(self, path):
-        """The daemon's answer at a route of its API, for the operator's token."""
-        token = (self.folder / "ops.token").read_text().strip()
-        return get(self._api + path, {"Authorization": f"Bearer {token}"})
+        """The daemon's answer at a route of its API, for the operator's token if the sample has one."""
+        file = self.folder / "ops.token"
+        return get(self._api + path, {"Authorization": f"Bearer {file.read_text().strip()}"} if file.exists() else {})
+
+    def events(self, after):
+        """The journal's events after this sequence number."""
+        return [json.loads(line) for line in self.run("journal", "export").out.splitlines()[after:]]
 
     def read(self, name):
         """The content of a JSON file in the folder."""
@@ -115,6 +136,14 @@ class Sample:
         """Wait for the end of each alert, and assert that no other message was sent since the upgrade."""
         until(lambda: len(self.messages()) >= len(alerts), self.messages, RECOVERY_MAX_S)
         assert sorted(self.messages()) == sorted(("resolved", alert) for alert in alerts)
+        messages = self._read_messages()
+        assert list(changed_fields(messages[0], messages[-1])) == []
+
+    def expect_released_fields(self, *names):
+        """Assert that the status, the problems and the answers at these further routes keep their fields."""
+        assert list(changed_fields(self.read("status.json"), self.query("status"))) == []
+        for name in ("problems", *names):
+            assert list(changed_fields(self.read(f"{name}.json"), self.get(f"/api/{name}"), name)) == []
 
     def _read_messages(self):
         return [json.loads(line) for line in (self.folder / "messages.jsonl").read_text().split("\n")[:-1]]
@@ -135,6 +164,21 @@ def get(url, headers=None):
         return json.load(response)
 
 
+def changed_fields(released, current, path=""):
+    """The paths of the fields that are gone or have another type. Null fits any type; a list is its first item."""
+    match released, current:
+        case (None, _) | (_, None) | (list(), []) | ([], list()):
+            pass
+        case dict(), dict():
+            yield from (f"{path}.{name}" for name in released.keys() - current.keys())
+            for name in released.keys() & current.keys():
+                yield from changed_fields(released[name], current[name], f"{path}.{name}")
+        case list(), list():
+            yield from changed_fields(released[0], current[0], path)
+        case _ if type(released) is not type(current) and {type(released), type(current)} != {int, float}:
+            yield path
+
+
 @pytest.fixture(autouse=True)
 def private_network():
     """Gives the test's thread, and the processes that it starts, a network with nothing but a loopback interface."""
@@ -152,15 +196,41 @@ def private_network():
 
 @pytest.fixture
 def open_sample(start_iace, tmp_path):
-    """Call it with the name of a folder for its `Sample`."""
-    unpack(RELEASED / "09ab010d" / "data.tar.gz", tmp_path)
+    """Call it with a release and the name of a folder for its `Sample`."""
+
+    def open_folder(release, name, upgraded_at=None):
+        unpack(RELEASED / release / "data.tar.gz", tmp_path)
+        return Sample(tmp_path / name, upgraded_at or UPGRADED_AT[release], start_iace, stack)
+
     with ExitStack() as stack:
-        yield lambda name: Sample(tmp_path / name, start_iace, stack)
+        yield open_folder
+
+
+@pytest.fixture
+def open_program(open_sample, need_programs):
+    """Call it for the `Sample` of the two programs, which are running. The cache's data fit into 144MB again."""
+    need_programs("curl")
+
+    def open_folder(upgraded_at=None):
+        sample = open_sample(V4, "program", upgraded_at)
+        sample.start_system(26001)
+        get(f"{PROGRAM_URL}/set?data_mb=200")
+        return sample
+
+    return open_folder
+
+
+def roll_back_by_daemon(sample):
+    """Start Prometheus and a daemon for the two programs, and wait until it has rolled both open trials back."""
+    sample.start_prometheus()
+    sample.start_daemon()
+    until(lambda: sample.read("system.json")["parameters"] == BEFORE_BOTH_TRIALS, lambda: sample.read("system.json"))
+    until(lambda: sample.query("status")["trial"] is None)
 
 
 def test_an_open_trial_is_rolled_back_without_a_daemon(open_sample):
     """`iace status` names its values, and `iace release --all` restores the earlier ones."""
-    sample = open_sample("own")
+    sample = open_sample(V3, "own")
     sample.start_system(25701)
     assert "pool_size 6 → 9, cache_mb 120 → 80.5" in sample.run("status").err
     assert sample.read("system.json")["parameters"] == {"pool_size": 6, "cache_mb": 120}
@@ -170,7 +240,7 @@ def test_an_open_trial_is_rolled_back_without_a_daemon(open_sample):
 
 def test_a_daemon_continues_trials_proposals_and_a_page(open_sample):
     """It rolls the open trial back, knows the owner's values and all verdicts, and ends the page without a repeat."""
-    sample = open_sample("own")
+    sample = open_sample(V3, "own")
     sample.start_system(25701)
     sample.start_daemon()
     until(lambda: sample.read("system.json")["parameters"] == BEFORE_TRIAL)
@@ -193,7 +263,7 @@ def test_a_daemon_continues_trials_proposals_and_a_page(open_sample):
 
 def test_a_daemon_continues_the_audit_of_a_damaged_ledger(open_sample):
     """It names the missing amount at once, repeats no message, and sends the end after the refund."""
-    sample = open_sample("ledger")
+    sample = open_sample(V3, "ledger")
     sample.start_system(25801)
     sample.start_daemon()
     problems = {problem["alert"]: problem["what"] for problem in sample.query("status")["problems"]}
@@ -203,11 +273,12 @@ def test_a_daemon_continues_the_audit_of_a_damaged_ledger(open_sample):
     sample.expect_ends("IaceLedgerDamaged")
 
 
-def test_a_drain_is_released_without_a_daemon(open_sample):
+@pytest.mark.parametrize(("release", "system_port", "haproxy_port"), [(V3, 25602, 25600), (V4, 26202, 26200)])
+def test_a_drain_is_released_without_a_daemon(open_sample, release, system_port, haproxy_port):
     """`iace release --all` finds the former weight in the saved notes, since HAProxy has lost IACE's variables."""
-    sample = open_sample("haproxy")
-    sample.start_system(25602)
-    sample.start_haproxy()
+    sample = open_sample(release, "haproxy")
+    sample.start_system(system_port)
+    sample.start_haproxy(haproxy_port)
     assert sample.weight("web/web3") == 0
     assert sample.run("release", "--all").code == 0
     assert sample.weight("web/web3") == 100
@@ -215,9 +286,9 @@ def test_a_drain_is_released_without_a_daemon(open_sample):
 
 def test_a_daemon_continues_a_drain_and_an_outage(open_sample):
     """It keeps the drain, knows the failed health check, repeats no message, and sends both ends after the repair."""
-    sample = open_sample("haproxy")
+    sample = open_sample(V3, "haproxy")
     sample.start_system(25602)
-    sample.start_haproxy()
+    sample.start_haproxy(25600)
     sample.start_daemon()
     sample.expect_no_message()
     services = {service["service"]: service for service in sample.get("/api/services")["services"]}
@@ -229,3 +300,95 @@ def test_a_daemon_continues_a_drain_and_an_outage(open_sample):
     (sample.folder / "failing").write_text("")
     assert sample.run("restore", "web/web3", "--reason", "repaired", "--token-file", "ops.token").code == 0
     sample.expect_ends("IaceOutage", "IaceNodeIsolated")
+
+
+def test_two_open_trials_of_programs_are_rolled_back_without_a_daemon(open_program):
+    """`iace status` names their values, and `iace release --all` restores the earlier ones by command and by file."""
+    sample = open_program()
+    conf = sample.folder / "renderer.conf"
+    during_trials = conf.read_text()
+    assert "cache_size 208MB → 144MB, workers 5 → 4" in sample.run("status").err
+    assert sample.read("system.json")["parameters"] == {"cache_size": "208MB", "workers": 5, "batch": "large"}
+    assert sample.run("release", "--all").code == 0
+    assert sample.read("system.json")["parameters"] == BEFORE_BOTH_TRIALS
+    assert conf.read_text() == during_trials.replace("workers = 5", "workers = 4")
+
+
+def test_a_daemon_rolls_back_two_open_trials_of_programs(open_program):
+    """It knows the owner's values, the bound after a silencing step and all proposals, and repeats no message."""
+    sample = open_program(DURING_WARNING)
+    roll_back_by_daemon(sample)
+    assert "workers = 4\n" in (sample.folder / "renderer.conf").read_text()
+    until(lambda: "cache_size = 144MB # set by IACE, yours was 64MB" in sample.run("status").out)
+    status = " ".join(sample.run("status").out.split())
+    assert "batch = large # set by IACE, yours was small" in status
+    assert "IACE now keeps workers at most 4" in status
+    tunables = {tunable["name"]: (tunable["usual"], tunable["value"]) for tunable in sample.query("status")["tunables"]}
+    assert tunables == {"cache_size": (64 * 2**20, 144 * 2**20), "workers": (None, 4), "batch": (1, 3)}
+    proposals = {proposal["id"]: proposal["status"] for proposal in sample.query("proposals", "list")}
+    statuses = {"p-ffebb7095e98": "rolled_back", "p-bdbf31374411": "proposed", "p-6d8396abf9b5": "expired"}
+    assert {name: proposals[name] for name in statuses} == statuses
+    sample.expect_released_fields()
+    sample.expect_no_message()
+
+
+def test_a_daemon_ends_the_warning_and_the_page_of_programs(open_program):
+    """The warning ends when its time is over, and the page after an operator's trial has helped."""
+    sample = open_program()
+    roll_back_by_daemon(sample)
+    sample.expect_ends("IaceStepSilencedKpis")
+    assert sample.run("proposals", "try", "workers=5").code == 0
+    sample.expect_ends("IaceStepSilencedKpis", "IaceHealingExhausted")
+
+
+def test_a_daemon_remembers_the_remedy_of_a_program(open_program):
+    """When the owner's value breaks the limit again, the first step goes to the value that has healed it."""
+    sample = open_program()
+    roll_back_by_daemon(sample)
+    rolled_back = sample.query("status")["journal"]["seq"]
+    subprocess.run(["./cachectl", "64MB"], cwd=sample.folder, check=True, capture_output=True)
+
+    def steps():
+        return [event["data"] for event in sample.events(rolled_back) if "cache_size" in event["data"].get("to", ())]
+
+    step = until(steps, patience_s=RECOVERY_MAX_S)[0]
+    assert (step["from"], step["to"]) == ({"cache_size": 64 * 2**20}, {"cache_size": 144 * 2**20})
+    assert "these values have helped before" in step["reason"]
+    until(lambda: sample.read("system.json")["parameters"]["cache_size"] == "144MB")
+
+
+def test_a_daemon_continues_the_audit_of_a_ledger_with_three_assets(open_sample):
+    """It names only the open finding, accepts a pending transaction that settles, and sends the end after a refund."""
+    sample = open_sample(V4, "ledger")
+    sample.start_system(26101)
+    sample.start_daemon()
+    (released,) = sample.read("status.json")["problems"]
+
+    def findings():
+        (problem,) = sample.query("status")["problems"]
+        assert problem["alert"] == released["alert"]
+        return problem["what"]
+
+    assert re.search(r"carol \(GOLD\) holds \S+ tokens, which is 1\.234 less than its history gives", findings())
+    assert "dave" not in findings()
+    sample.expect_released_fields()
+    get(f"{LEDGER_URL}/settle")
+    sample.expect_no_message()
+    get(f"{LEDGER_URL}/refund")
+    sample.expect_ends("IaceLedgerDamaged")  # any further finding would keep the page open
+
+
+def test_a_daemon_continues_a_drain_and_its_spared_requests(open_sample):
+    """It discards no note, keeps the drain, repeats no message, and sends the end after the repair."""
+    sample = open_sample(V4, "haproxy")
+    sample.start_system(26202)
+    sample.start_haproxy(26200)
+    sample.start_daemon()
+    sample.expect_no_message()
+    assert "discard" not in (sample.folder / "daemon.log").read_text()
+    assert [service["out"] for service in sample.get("/api/services")["services"]] == [1]
+    assert sample.weight("web/web3") == 0
+    sample.expect_released_fields("nodes", "services")
+    (sample.folder / "failing").write_text("")
+    assert sample.run("restore", "web/web3", "--reason", "repaired", "--token-file", "ops.token").code == 0
+    sample.expect_ends("IaceNodeIsolated")

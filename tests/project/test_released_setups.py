@@ -2,11 +2,12 @@
 
 The settings choose the evidence and the policy as they do in the daemon. The balancer, the servers and the repair
 programs are simulated, and Prometheus is the test's own, so nothing connects to an address in a configuration.
-A setup for a system with its own KPIs has no servers to drain, so a real daemon governs a stand-in for that system.
+A setup for a program has no servers to drain, so a real daemon governs it, with stand-ins for its commands.
 """
 
 import json
 import shlex
+import time
 import tomllib
 from contextlib import ExitStack, closing
 from functools import partial
@@ -29,9 +30,8 @@ from state.governor_inputs import ProgramEnded
 from state.machine.event import EventKind
 from state.nodes.guards.guards import Guard
 from testbed.real.real_servers import need
-from testbed.real.served_program import ServedProgram
 from testbed.real.waiting import until
-from testbed.real.writable_prometheus import WritablePrometheus
+from testbed.real.writable_prometheus import WritablePrometheus, encode_scrape
 from testbed.repository import RELEASED
 from testbed.simulated.governed_queues import BY_COUNTERS, GovernedQueues
 from testbed.simulated.logging_servers import START_S, LoggingServers
@@ -50,7 +50,22 @@ SIGNALS = {
 }
 PODS = {"kind": "kubernetes", "services": "labelled", "isolate": "replace"}
 BAD = "web1"
-OWN_SYSTEMS = {text: place for text, place in PLACES.items() if place.startswith("docs/qecs/own-system.md")}
+PROGRAMS = {text: place for text, place in PLACES.items() if "[kpi." in text}
+PROGRAM_SERIES = {  # the series that the query of each KPI reads, and the query's factor
+    "queue_ms": ({"__name__": "haproxy_backend_queue_time_average_seconds", "proxy": "app"}, 1000),
+    "lag_s": ({"__name__": "queue_oldest_message_seconds", "queue": "mail"}, 1),
+}
+MAXCONN_SERIES = {"__name__": "haproxy_server_limit_sessions"}
+PARAMETER_VALUE = 8
+HEALTHY_TICKS = 30
+RECIPE = """
+[plant]
+kind = "program"
+mode = "approve"
+
+{excerpt}
+get.query = "max(haproxy_server_limit_sessions)"
+"""  # what the README's excerpt leaves to the recipe for HAProxy
 
 
 def merged(tables, over):
@@ -181,7 +196,7 @@ def isolated_in_cluster(config):
 
 def cases():
     for text, place in PLACES.items():
-        if text in OWN_SYSTEMS:
+        if text in PROGRAMS:
             continue
         yield pytest.param(text, 0.7, id=place)
         if has_only_error_counters(text):
@@ -208,25 +223,47 @@ def test_a_released_setup_acts_on_a_plain_fault(govern, text, failing):
         assert (program["node"], program["program"]) == (BAD, config.repair.command[0])
 
 
-@pytest.mark.parametrize("text", OWN_SYSTEMS, ids=OWN_SYSTEMS.values())
-def test_a_released_setup_for_an_own_system_proposes_a_search(text, start_iace, tmp_path):
+@pytest.mark.parametrize("text", PROGRAMS, ids=PROGRAMS.values())
+def test_a_released_setup_for_a_program_proposes_a_search(text, start_iace, tmp_path):
     """Once a declared KPI breaks its limit, the daemon asks for approval to search the declared parameters."""
+    need("prometheus")
     settings = tomllib.loads(text)
-    kpis = {name: kpi["healthy"] / 2 for name, kpi in settings["kpi"].items()}
-    parameters = {name: limits["min"] for name, limits in settings["parameters"].items()}
-    (tmp_path / "iace.toml").write_text(text)
+    ((name, kpi),) = settings["kpi"].items()
+    labels, kpi_per_unit = PROGRAM_SERIES[name]
+    value = kpi["healthy"] / 2 / kpi_per_unit
+    scraped_at = time.time() - 120  # IACE takes the length of its ticks from earlier samples
+    (tmp_path / "iace.toml").write_text(text if "plant" in settings else RECIPE.format(excerpt=text))
+    for command in ("kubectl", "socat"):
+        (tmp_path / command).write_text(f"#!/bin/sh\necho {PARAMETER_VALUE}\n")
+        (tmp_path / command).chmod(0o755)
+
+    def scrape():
+        nonlocal scraped_at
+        while scraped_at + 1 <= time.time():
+            scraped_at += 1
+            prometheus.write(encode_scrape([(labels, value), (MAXCONN_SERIES, PARAMETER_VALUE)], scraped_at))
 
     def searches():
         assert daemon.poll() is None, (tmp_path / "stderr").read_text()
+        scrape()
         proposals = [json.loads(file.read_text()) for file in tmp_path.glob("data/govern/proposals/*.json")]
         return [proposal for proposal in proposals if proposal["carried_out_by"] == "trial"]
 
-    with ServedProgram(lambda _: kpis, parameters) as system:
-        options = ("--url", system.url, "--interval", 0.05, "--data-dir", "data")
-        daemon = start_iace(
-            "govern", *options, cwd=tmp_path, env={"IACE_API__PORT": "0", "IACE_SCHEDULE__REPORT_S": "1"}
-        )
-        until(lambda: system.ticks > 150 or searches())
+    def ticks():
+        status = start_iace("status", "--format", "json", "--data-dir", tmp_path / "data").finish()
+        return json.loads(status.out or "{}").get("tick", 0)
+
+    (tmp_path / "prometheus").mkdir()
+    with WritablePrometheus(tmp_path / "prometheus") as prometheus:
+        scrape()
+        environment = {
+            "IACE_PLANT__URL": f"http://127.0.0.1:{prometheus.port}",
+            "IACE_API__PORT": "0",
+            "IACE_SCHEDULE__REPORT_S": "1",
+            "PATH": str(tmp_path),
+        }
+        daemon = start_iace("govern", "--data-dir", "data", cwd=tmp_path, env=environment)
+        until(lambda: searches() or ticks() > HEALTHY_TICKS)
         assert searches() == []
-        kpis[next(iter(kpis))] *= 4
-        assert until(searches)[0]["change"]["parameters"].keys() == parameters.keys()
+        value *= 4
+        assert until(searches)[0]["change"]["parameters"].keys() == settings["parameters"].keys()
