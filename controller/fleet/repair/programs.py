@@ -1,14 +1,13 @@
 """Runs the programs of repairs in the background, without a shell, and reports how each has ended.
 
-Each program has a process of its own beside it, `runner.py`. So it runs to its end or its time limit whatever happens
-to the controller, and the next controller finds its result.
+Each program has a process of its own beside it, `command_runner.py`. So it runs to its end or its time limit whatever
+happens to the controller, and the next controller finds its result.
 """
 
 import json
 import logging
 import os
 import subprocess
-import sys
 import threading
 import time
 from collections.abc import Collection, Iterator, Mapping
@@ -17,8 +16,8 @@ from pathlib import Path
 from queue import SimpleQueue
 
 from controller.config.secret_variables import withheld_variables
-from controller.fleet.repair import runner
 from controller.fleet.repair.probes import Probes
+from controller.runtime import command_runner
 from controller.runtime.operating_system import IS_POSIX
 from metrics.observation import NodeId
 from metrics.time_text import duration
@@ -98,24 +97,13 @@ class RepairPrograms:
             job = {
                 "arguments": arguments(program),
                 "timeout_s": program.timeout_s,
+                "kills_children": True,
                 "result": result,
                 "output": output,
                 "output_file": "" if output is None else str(output_file.absolute()),
                 "output_max_bytes": OUTPUT_MAX_BYTES,
             }
-            process = subprocess.Popen(  # noqa: S603 - our own program
-                [sys.executable, "-I", "-S", "-B", runner.__file__],
-                stdin=subprocess.PIPE,
-                stdout=subprocess.PIPE,
-                stderr=subprocess.DEVNULL,
-                pass_fds=[file for file in (output, result) if file is not None],
-                env=without_secrets(os.environ, program.pass_variables),
-                start_new_session=True,
-            )
-        assert process.stdin is not None  # noqa: S101 - it was requested
-        with process.stdin:
-            process.stdin.write(json.dumps(job).encode())
-        return process
+            return command_runner.start(job, without_secrets(os.environ, program.pass_variables))
 
     def _new_file(self, path: Path, files: ExitStack) -> int | None:
         """A locked file that only IACE's user can read; None on a full disk, which prevents no repair."""
@@ -144,7 +132,7 @@ class RepairPrograms:
         """The result of an earlier controller's program; None while it runs, or if it ran on another machine."""
         with suppress(OSError), self._result_file(key).open("rb") as file:
             fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
-            return _parsed(key, file.read(16 * runner.TAIL_BYTES))
+            return _parsed(key, file.read(16 * command_runner.TAIL_BYTES))
         return None
 
 
@@ -152,7 +140,7 @@ def _parsed(key: str, text: bytes) -> ProgramEnded | None:
     """The result that a runner has written; None if it is that of a newer release."""
     try:
         result = json.loads(text)
-        if result["schema_version"] > runner.RESULT_VERSION:
+        if result["schema_version"] > command_runner.RESULT_VERSION:
             return None
         if "error" in result:
             return ProgramEnded(key, problem=result["error"], has_run=False)

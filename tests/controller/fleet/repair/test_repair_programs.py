@@ -17,8 +17,9 @@ import pytest
 
 from controller.config import loader
 from controller.config.service_texts import annotation_problem
-from controller.fleet.repair import programs as repair_programs, runner
+from controller.fleet.repair import programs as repair_programs
 from controller.fleet.repair.programs import RepairPrograms, arguments
+from controller.runtime import command_runner
 from metrics.errors import ConfigInvalidError
 from state.action import RunProgram
 from state.governor_inputs import ProgramEnded
@@ -82,7 +83,7 @@ def test_output_is_limited(tmp_path, monkeypatch):
     """The result has its end."""
     monkeypatch.setattr(repair_programs, "OUTPUT_MAX_BYTES", 10_000)
     ended = run(tmp_path, python("print('x' * 100_000, end='')"))
-    assert (len(ended.output), Path(ended.output_file).stat().st_size) == (runner.TAIL_BYTES, 10_000)
+    assert (len(ended.output), Path(ended.output_file).stat().st_size) == (command_runner.TAIL_BYTES, 10_000)
 
 
 def test_a_server_that_the_program_starts_keeps_running(tmp_path):
@@ -103,7 +104,7 @@ def test_the_output_of_such_a_server_is_limited_and_private(tmp_path, monkeypatc
     server = after_file(tmp_path / "go", f"print('x' * 1_000_000, flush=True); os.mkdir({str(tmp_path / 'done')!r})")
     ended = run(tmp_path, python(f"import os\nif os.fork(): os._exit(0)\n{server}"))
     (tmp_path / "go").touch()
-    until((tmp_path / "done").exists)
+    until(lambda: (tmp_path / "done").exists() and Path(ended.output_file).stat().st_size)
     assert Path(ended.output_file).stat().st_size == 10_000
     assert {file.stat().st_mode & 0o777 for file in (tmp_path / "repairs").iterdir()} == {0o600}
 
