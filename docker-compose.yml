@@ -6,7 +6,7 @@
 # The mount option `z` lets containers read a file under SELinux. CPU_LIMIT=0 in .env removes the limits on CPUs.
 
 x-iace: &iace
-  image: iace:4.0.0  # built by the service `tokens` alone, which the others wait for
+  image: iace:4.1.0  # built by the service `tokens` alone, which the others wait for
   pull_policy: never
 
 # Compose gives every container the proxy of ~/.docker/config.json, but the services must reach each other directly.

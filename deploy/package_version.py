@@ -11,7 +11,7 @@ import subprocess
 import time
 from pathlib import Path
 
-SERIES = "4.0"  # has a section in CHANGELOG.md
+SERIES = "4.1"  # has a section in CHANGELOG.md
 VARIABLE = "BUILD_IACE_VERSION"  # sets the version, for a build that sees no repository
 ROOT = Path(__file__).resolve().parents[1]
 SOURCES = ("controller", "metrics", "qecs", "state", "prometheus/rules", "docs/runbooks", "grafana")

@@ -1,7 +1,8 @@
 """Reads and writes the values of a parameter as its program does: with a unit, or as words.
 
 Within IACE a size is a number of bytes, a time is a number of seconds, and a word is its place among the choices, from
-1 on. A kilobyte has 1,024 bytes in every spelling, as in PostgreSQL, Redis, nginx and the JVM.
+1 on. A kilobyte has 1,024 bytes in every spelling. What a program means by `64m`, or by a number without a unit, is the
+matter of `controller/program/value_texts.py`.
 """
 
 import math
@@ -33,7 +34,7 @@ class Notation(NamedTuple):
     def of(cls, declared: Iterable[float | str]) -> Self:
         """The notation with the smallest unit among these values; `ValueError` if they are no sizes, or no times."""
         texts = [value for value in declared if isinstance(value, str)]
-        units = {unit for text in texts if (unit := _split(text)[1])}
+        units = {unit for text in texts if (unit := split_unit(text)[1])}
         is_time = not _TIMES.keys().isdisjoint(units - {"m"})  # by itself that is a megabyte
         notations = (cls(unit, is_time) for unit in sorted(units))
         return min(notations, key=lambda notation: notation.unit_size, default=cls())
@@ -48,6 +49,10 @@ class Notation(NamedTuple):
         """Its unit in bytes or seconds; 0 without one."""
         return self._factor(self.unit) if self.unit else 0.0
 
+    def has_unit(self, unit: str) -> bool:
+        """Whether its values may have this unit."""
+        return bool(self.unit) and (unit in _TIMES if self.is_time else unit.lower() in _SIZES)
+
     def value(self, written: float | str) -> float:
         """The number for a text. One without a unit is bytes or seconds. Raises `ValueError` with what is expected."""
         if self.words:
@@ -57,7 +62,7 @@ class Notation(NamedTuple):
             return words.index(word) + 1.0
         if not isinstance(written, str):
             return float(written)
-        number, unit = _split(written)
+        number, unit = split_unit(written)
         if unit and not self.unit:
             raise ValueError(f"expected a number without a unit, as in its range, got {written!r}")
         return round(number * self._factor(unit), 12) if unit else number
@@ -112,7 +117,8 @@ def from_json(stored: Mapping[str, Mapping[str, Any]] | None) -> dict[str, Notat
     return {name: Notation.of_json(fields) for name, fields in (stored or {}).items()}
 
 
-def _split(text: str) -> tuple[float, str]:
+def split_unit(text: str) -> tuple[float, str]:
+    """The number and the unit of a text; `ValueError` if it is no quantity."""
     match = _QUANTITY.fullmatch(text.strip())
     if match is None or not math.isfinite(number := float(match[1])):
         raise ValueError(f"expected a number, or {UNITS}; got {text[:60]!r}")

@@ -222,6 +222,7 @@ class Reply(StrEnum):
     """The plant's reply to an action; only reading back proves an effect.
 
     VOID: the action was never sent. DEFERRED: it must wait for an obstacle at the balancer; journaled as UNKNOWN.
+    STARTED: a command carries it out, and the real reply follows; the governor never gets this one.
     """
 
     APPLIED = "applied"
@@ -229,6 +230,7 @@ class Reply(StrEnum):
     UNKNOWN = "unknown"
     VOID = "void"
     DEFERRED = "deferred"
+    STARTED = "started"
 
 
 # Why actions and trials were interrupted.
@@ -283,9 +285,18 @@ class ApplyParameters:
     is_urgent: bool = field(default=False, compare=False)
     is_forced: bool = field(default=False, compare=False)
 
+    @property
+    def changed_names(self) -> list[str]:
+        """The parameters to which it gives another value than a setting that it replaces has."""
+        return [
+            name
+            for name, value in self.parameters.items()
+            if not self.replaces or any(setting.get(name, value) != value for setting in self.replaces)
+        ]
+
     def applied_to(self, present: Parameters) -> Parameters:
         """The parameters to write to a plant that has the `present` ones."""
-        return present | self.parameters.only({name for name in present if self._replaces(name, present[name])})
+        return present | self.parameters.only({name for name in present if self.may_replace(name, present[name])})
 
     def to_write(self, present: Parameters | None) -> Parameters:
         """Its own parameters as they are to be. Those that cannot be read are left out, unless it is forced."""
@@ -294,7 +305,8 @@ class ApplyParameters:
         readable = self.applied_to(present).only(self.parameters)
         return self.parameters | readable if self.is_forced else readable
 
-    def _replaces(self, name: str, value: float) -> bool:
+    def may_replace(self, name: str, value: float) -> bool:
+        """Whether a present value is IACE's own."""
         if not self.replaces or any(value == setting.get(name) for setting in self.replaces):
             return True
         before, written = self.unread or ({}, {})

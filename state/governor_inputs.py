@@ -37,6 +37,25 @@ from state.machine.event_fields import new_event
 EVIDENCE_MAX_S = 10.0  # plant time by which evidence may lag behind the newest received
 
 
+class WritesInDoubt(NamedTuple):
+    """The parameters that a command may still change, whatever their values show.
+
+    Attributes:
+        running: their command has not ended, or they have not been read since.
+        failed: the command of a step has failed or lost its controller. Its value has not shown, and still may.
+    """
+
+    running: frozenset[str] = frozenset()
+    failed: frozenset[str] = frozenset()
+
+    def concern(self, names: Iterable[str]) -> bool:
+        """Whether one of these parameters is in doubt."""
+        return not (self.running | self.failed).isdisjoint(names)
+
+
+NO_DOUBT = WritesInDoubt()
+
+
 @dataclass(frozen=True, slots=True)
 class Stimulus:
     """What the governor reacts to."""
@@ -80,6 +99,7 @@ class Unmeasured(Stimulus):
     parameters: Parameters | None
     received_s: float
     is_connected: bool = True
+    in_doubt: WritesInDoubt = NO_DOUBT
 
 
 @dataclass(frozen=True, slots=True)
@@ -193,6 +213,7 @@ class Assessed(Stimulus):
     lag_s: float = 0.0
     nodes_governed: bool = False
     published: Mapping[str, float] = field(default_factory=dict)
+    in_doubt: WritesInDoubt = NO_DOUBT
 
 
 @dataclass(frozen=True, slots=True)

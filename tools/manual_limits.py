@@ -17,7 +17,6 @@ from controller.cluster.phases import findings
 from controller.cluster.plants import wallet_reader
 from controller.commands import backtest, canary
 from controller.config import files as config_files
-from controller.fleet.repair import runner
 from controller.proposals import builder
 from controller.readers import nginx_config
 from controller.readers.logs import (
@@ -36,7 +35,17 @@ from controller.readers.logs import (
 )
 from controller.recordings import json_reader, recording, samples, sections, tables
 from controller.replay.incidents import incident
-from controller.runtime import documents, http_client, pipes, processes, readmission_process, strict_json, text
+from controller.program import write_record
+from controller.runtime import (
+    command_runner,
+    documents,
+    http_client,
+    pipes,
+    processes,
+    readmission_process,
+    strict_json,
+    text,
+)
 from controller.runtime.leadership import journal_access
 from controller.sources import usual_store
 from controller.sources.live_log import files as live_files, lines, syslog
@@ -184,7 +193,8 @@ def stored_versions() -> str:
         ("`shared-journal.json`", journal_access._POINTER_VERSION, in_json),
         ("`balancer.json`", readmission_process.FILE_VERSION, in_json),
         ("`trial.json`", left_trial.FILE_VERSION, in_json),
-        ("`repairs/*.json`", runner.RESULT_VERSION, in_json),
+        ("`parameters/*.json`", write_record.FILE_VERSION, in_json),
+        ("`repairs/*.json`", command_runner.RESULT_VERSION, in_json),
         ("the files in the shared folder of several nginx", shared_folder.VERSION, in_json),
         ("`report.json`", report_files.SCHEMA_VERSION, in_json),
         ("`backtest.json`", backtest.SCHEMA_VERSION, in_json),

@@ -65,6 +65,7 @@ class WatchedFile:
                 os.chown(new, status.st_uid, status.st_gid)
             _copy_attributes(self._path, new)
             new.chmod(status.st_mode & 0o7777)
+            self._check_replacement(new)
             if not self.is_current():
                 raise FileChangedError
             if not _exchange(new, self._path):
@@ -76,9 +77,14 @@ class WatchedFile:
         finally:
             new.unlink(missing_ok=True)
 
+    def _check_replacement(self, new: Path) -> None:
+        """Raise `OSError` if the file that is about to take its place must not do so."""
+
 
 def _copy_attributes(source: Path, target: Path) -> None:
     """Copy the extended attributes, such as an access control list or SELinux' label, as far as that is possible."""
+    with suppress(OSError, AttributeError):
+        os.removexattr(target, "system.posix_acl_access")  # a new file gets the default one of its folder
     with suppress(OSError, AttributeError):
         for name in os.listxattr(source):
             with suppress(OSError):

@@ -3,6 +3,7 @@
 # ruff: noqa: PLC0415 - each function imports what it needs, so that a command loads no more
 
 from abc import ABC
+from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 from controller.config.secrets import plant_headers
@@ -31,11 +32,11 @@ class HttpSystem(SystemKind, ABC):
         return parse_endpoint(self.config.plant.url or "").name
 
     @property
-    def lock_name(self) -> str:
+    def lock_names(self) -> Sequence[str]:
         """Its address, if it may be an owner's program."""
         from controller.runtime.leadership.machine_lock import program_at
 
-        return program_at(self.config.plant.url or "") if self.config.may_be_program else ""
+        return [program_at(self.config.plant.url or "")] if self.config.may_be_program else []
 
     def make_plant(self, options: PlantOptions) -> Plant:
         """Create its client; `ConfigInvalidError` if the address or the token file is invalid."""

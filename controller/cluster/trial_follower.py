@@ -24,6 +24,7 @@ class TrialFollower(Follower):
                 surroundings.directory / FILE,
                 name=surroundings.record.run_id,
                 command=surroundings.release_command,
+                writer=surroundings.plant().writer,
             )
 
     def decided(self, state: DurableState, now_s: float) -> None:

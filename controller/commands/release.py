@@ -104,14 +104,22 @@ def _is_cluster(file: Path | None, data_dir: Path) -> bool:
 def _roll_back_trials(data_dir: Path, *, dry_run: bool) -> int:
     """Roll back what ended controllers have left open. A cluster ends the isolations of its nodes itself."""
     verb = "would be" if dry_run else "is"
-    has_left_values = False
+    code, has_left_values = ExitCode.COHERENT_LOCK, False
     for trial in left_trial.left_trials(data_dir):
-        if changes := trial.roll_back(dry_run=dry_run):
-            sys.stdout.write(f"trial {trial.left['trial']['number']} {verb} rolled back: {changes}\n")
-            has_left_values = True
+        changes, doubt = trial.roll_back(dry_run=dry_run)
+        name = f"trial {trial.left['trial']['number']}"
+        if doubt:
+            written = f"IACE has set {changes}, but " if changes else ""
+            sys.stdout.write(
+                f"the rollback of {name} is not verified: {written}{doubt}. Run this again in two minutes\n"
+            )
+            code = ExitCode.PLANT_UNAVAILABLE
+        elif changes:
+            sys.stdout.write(f"{name} {verb} rolled back: {changes}\n")
+        has_left_values |= bool(changes or doubt)
     if not has_left_values:
         sys.stdout.write("nothing to release: no stopped IACE has left the values of a trial\n")
-    return int(ExitCode.COHERENT_LOCK)
+    return int(code)
 
 
 def still_on_trial(data_dir: Path) -> list[str]:

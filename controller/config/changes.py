@@ -12,7 +12,9 @@ from controller.config.tables import settings_by_path
 CHANGEABLE = frozenset(
     {"isolation", "repair", "services", "healing", "parameters", "gravity", "kpi", "problems", "notify", "log"}
 )
-_OF_CONNECTION = re.compile(r"\.(query|choices|[gs]et\.\w+)$")  # how KPIs and parameters are read and written
+_OF_CONNECTION = re.compile(
+    r"\.(query|choices|units\.\w+|[gs]et\.\w+)$"
+)  # how KPIs and parameters are read and written
 
 
 def changed(old: Config, new: Config) -> tuple[str, ...]:

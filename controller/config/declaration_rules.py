@@ -158,6 +158,7 @@ def _range_problem(name: str, table: ParameterSettings, bounds: Mapping[str, tup
             "min and max must be multiples of the granularity, which is above 0",
         ),
         (table.whole and bool((granularity or 0.0) % 1), "the granularity of a whole number must be whole too"),
+        (not all(map(notation.has_unit, table.units)), "expected units of the same kind as those of min and max"),
         (notation.words and not table.set.is_declared, "words as choices need set.command or set.file"),
     )
     return next((problem for is_broken, problem in rules if is_broken), "")

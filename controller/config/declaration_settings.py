@@ -4,7 +4,7 @@ import math
 from pathlib import Path
 from typing import Annotated, Literal
 
-from pydantic import Field, PlainValidator, WithJsonSchema
+from pydantic import Field, PlainValidator, PositiveFloat, WithJsonSchema
 from pydantic_core import PydanticCustomError
 
 from controller.runtime.settings_section import Section, number
@@ -48,11 +48,11 @@ class GetSettings(Section):
     """How IACE reads the parameter. A parameter in a file needs none, but is then not checked at the program."""
 
     command: tuple[str, ...] = Field(default=(), strict=False)
-    """A program with its arguments, which prints the value last, or in `line`. There is no shell."""
-    input: str | None = None
+    """A program with its arguments, which prints only the value, a name and the value, or `line`. There is no shell."""
+    input: str | None = Field(default=None, max_length=1000)
     """A line for the command's standard input."""
     line: str | None = None
-    """How the line with the value begins, such as `"Maxconn: {value}"`."""
+    """The line with the value, such as `"Maxconn: {value}"`. If it has text after the value, more may follow."""
     query: str | None = Field(default=None, min_length=1, max_length=10_000)
     """PromQL that gives the value instead, in bytes or seconds if it has a unit. It shows a change only after a scrape.
     """
@@ -65,17 +65,16 @@ class SetSettings(Section):
 
     command: tuple[str, ...] = Field(default=(), strict=False)
     """A program with its arguments, in which IACE replaces `{value}`. There is no shell."""
-    input: str | None = None
+    input: str | None = Field(default=None, max_length=1000)
     """A line for the command's standard input, which may have `{value}` instead."""
     file: Path | None = Field(default=None, strict=False)
-    """A file that the program reads, and that has `line` with the present value. IACE replaces it atomically, and
-    changes no other line."""
+    """A file that the program reads, and that has `line` with the present value. IACE changes only that value."""
     line: str | None = None
-    """The line in that file, such as `"workers = {value}"`."""
+    """The whole line in that file, without its comment, such as `"workers = {value}"`. It must be there once."""
     reload: tuple[str, ...] = Field(default=(), strict=False)
     """The command that makes the program read the file. Not set: the program watches it."""
-    timeout_s: float = number(10.0, "s", gt=0, le=300)
-    """Time limit of each command. IACE decides nothing else meanwhile."""
+    timeout_s: float = number(60.0, "s", gt=0, le=300)
+    """Time limit of the command or the reload. A rollback has three times as long."""
 
     @property
     def is_declared(self) -> bool:
@@ -98,6 +97,9 @@ class ParameterSettings(Section):
     """Whether its values are whole numbers."""
     granularity: Written | None = None
     """IACE sets only multiples of it. Not set: of the smallest unit in `min` and `max`, if they have one."""
+    units: dict[str, PositiveFloat] = Field(default_factory=dict)
+    """The number that the program shows without a unit for one of a unit, such as `{ ms = 1 }` or `{ m = 0.001 }`. IACE
+    asks for it when a value has two meanings."""
     choices: tuple[Written, ...] = Field(default=(), strict=False, max_length=100)
     """Its only values, instead of a range: numbers, or words from the lowest to the highest."""
     mode: ModeName | None = None

@@ -61,6 +61,8 @@ _UNSET_BEFORE = frozenset({"services", "parameters", "fleet.service"})  # if uns
 _FITTED = {"isolation": {*for_size(PAIR), *for_size(PAIR, quorum=1)}, "schedule": {"deadline_s"}}
 _LINES_TRIED = 50  # each needs the file to be parsed again
 _HIDDEN = "**********"  # what pydantic shows of a secret
+_TENANT_HEADER = "x-scope-orgid"
+_COMMANDS = frozenset({"command", "reload"})
 
 
 class _Layer(NamedTuple):
@@ -193,7 +195,7 @@ def _loaded_values(config: Config) -> dict[str, dict[str, object]]:
 
 
 def effective(config: Config, *, complete: bool = False) -> str:
-    """Format the effective values as TOML that `load` accepts, with unset ones as comments.
+    """Format the effective values as TOML that `load` accepts, with unset and secret ones as comments.
 
     Defaults that IACE fits to the system are comments too, as a value that is set would no longer be fitted.
     Unless `complete`, a fleet's text has only those settings of QECS clusters that are set.
@@ -378,13 +380,22 @@ class _Fitted:
 def _line(key: str, value: object) -> str:
     if isinstance(value, _Fitted):
         return f"# {key} = {toml_value(value.usual)}  # not set: IACE may fit it to the system"
+    if key in _COMMANDS and isinstance(value, list) and len(value) > 1:
+        return f"# {key} runs {toml_value(value[0])}, with arguments that may be secret"
     if value in (None, _HIDDEN):
         return f"# {key} is {'not set' if value is None else 'set, and secret'}"
     return f"{key} = {toml_value(value)}"
 
 
+def _may_be_secret(table: str, key: str) -> bool:
+    if table == "plant.headers":
+        return key.lower() != _TENANT_HEADER
+    return table.startswith("parameters.") and key == "input"
+
+
 def _printed(name: str, table: Mapping[str, object]) -> Iterator[str]:
     """Format a table as TOML, followed by the tables within it."""
+    table = {key: _HIDDEN if value and _may_be_secret(name, key) else value for key, value in table.items()}
     within = {key: value for key, value in table.items() if isinstance(value, dict)}
     lines = [_line(key, value) for key, value in table.items() if key not in within]
     if lines:

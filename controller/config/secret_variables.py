@@ -7,7 +7,7 @@ from controller.config.repair_settings import RepairSettings
 
 JOURNAL_PASSWORD = "PGPASSWORD"  # noqa: S105 - the name of a variable
 SECRET_VARIABLES = ("IACE_TOKEN", "IACE_NOTIFY__URL", "IACE_PLANT__HEADERS", JOURNAL_PASSWORD)
-_SECRET_NAME = re.compile(r"TOKEN|SECRET|PASSW|CREDENTIAL|_KEY|WEBHOOK", re.IGNORECASE)
+_SECRET_NAME = re.compile(r"TOKEN|SECRET|PASSW|_PWD|_AUTH$|CREDENTIAL|_KEY|WEBHOOK", re.IGNORECASE)
 _URL_WITH_PASSWORD = re.compile(r"://[^/@\s:]*:[^/@\s]*@")
 
 

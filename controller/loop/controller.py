@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from itertools import pairwise
 
 from controller.loop.claim import EpochClaim
-from controller.loop.executor import ActionExecutor
+from controller.loop.executor import ActionExecutor, writes_in_doubt
 from controller.loop.loop import Loop, ProcessedTick, write_events
 from controller.loop.outputs import Audience, EventLog, Recorder
 from controller.loop.plant_time import PlantTime
@@ -24,7 +24,7 @@ from controller.views.report.run_record import Recorded
 from metrics.assessment import PlantAssessor
 from metrics.errors import PlantError, PlantUnavailableError
 from metrics.observation import Capability
-from state.action import RESTART
+from state.action import RESTART, Reply
 from state.exit_codes import CheckResult, CheckStatus, PhaseResult
 from state.governor import Governor, GovernorSettings
 from state.governor_inputs import (
@@ -191,16 +191,19 @@ class Controller:
         """Take a trial back without a connection, through the plant's parameters alone; errors as for `submit`."""
         epoch = self.governor.state.epoch
         executor = ActionExecutor(plant, clock, run_id=f"{run_id}/{epoch}/unconnected", epoch=epoch)
-        unmeasured = self._unmeasured(plant, clock)
-        stimuli: list[Stimulus] = [] if unmeasured is None else [unmeasured]
+        stimuli: list[Stimulus] = [*executor.late_replies()]
+        stimuli += filter(None, [self._unmeasured(plant, clock)])
         while stimuli:
-            decision = self.submit(stimuli.pop())
+            decision = self.submit(stimuli.pop(0))
             decided(self.governor.state, self.time.now_s)
-            stimuli += map(executor.carry_out, decision.actions)
+            replies = map(executor.carry_out, decision.actions)
+            stimuli += (replied for replied in replies if replied.reply is not Reply.STARTED)
 
     def _note_empty_observation(self, loop: Loop) -> None:
         """Let a trial go on without a tick. A single failed request after a pause of this process proves no silence."""
         self._empty_observations += 1
+        if not writes_in_doubt(loop.plant).running.isdisjoint(self.governor.state.names_on_trial()):
+            self._last_tick_time = self._clock.monotonic_s()  # the command may be restarting the program
         if self._empty_observations > 1 and (unmeasured := self._unmeasured(loop.plant, loop.clock)) is not None:
             loop.submit(unmeasured)
 
@@ -212,7 +215,7 @@ class Controller:
             parameters = setter.parameters()
         except PlantError:
             parameters = None
-        return Unmeasured(parameters, clock.monotonic_s(), is_connected=self.loop is not None)
+        return Unmeasured(parameters, clock.monotonic_s(), self.loop is not None, writes_in_doubt(setter))
 
     def submit(self, stimulus: Stimulus) -> Decision:
         """Let the governor decide, check the invariants, journal the decision, and carry it out.

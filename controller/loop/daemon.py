@@ -303,7 +303,7 @@ class Daemon(DaemonQueries):
     def live(self) -> bool:
         """Whether the daemon is ticking, even if the plant does not answer."""
         plant = self._config.plant
-        calls_s = self.connection.system.action_deadline_s + plant.connect_s
+        calls_s = plant.deadline_s + plant.connect_s
         timeout_s = 3 * self._config.schedule.interval_s + calls_s + plant.unavailable_s
         return not self.ended.is_set() and self._clock.monotonic_s() - self._status.updated_s < timeout_s
 

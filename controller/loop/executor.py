@@ -26,7 +26,7 @@ from metrics.errors import (
 from metrics.observation import NodeId
 from metrics.parameters import Parameters
 from state.action import Action, ApplyParameters, IsolateNode, Reply, RestoreNode
-from state.governor_inputs import Replied
+from state.governor_inputs import NO_DOUBT, Replied, WritesInDoubt
 
 EPOCH_DEADLINE_S = 2.0
 
@@ -91,6 +91,11 @@ class ActionExecutor:
             return self._reply_after(action, error)
         return self._reply_after(action, None)
 
+    def late_replies(self) -> list[Replied]:
+        """The replies to the actions that had only `STARTED`, and have ended since the last call."""
+        writer = self.plant.writer
+        return [] if writer is None else list(writer.replies(self.clock.monotonic_s()))
+
     def keep_trial(self) -> None:
         """Make parameters on trial permanent; a plant that does not answer is asked again at the next call."""
         if not self._trial_key:
@@ -115,6 +120,9 @@ class ActionExecutor:
 
     def _apply(self, action: ApplyParameters, key: str, *, trial: bool) -> Replied:
         """Write parameters. A step of a trial is read back at once, before anybody else is likely to change it."""
+        if (writer := self.plant.writer) is not None:
+            writer.start(action, is_step=trial)
+            return self._reply(action, Reply.STARTED, "")
         self._trial_key = key if trial else ""
         before = write_parameters(self.plant, action, key=key, epoch=self.epoch, trial=trial)
         replied = self._reply_after(action, None)
@@ -159,6 +167,11 @@ class ActionExecutor:
 
     def _reply(self, action: Action, reply: Reply, reason: str) -> Replied:
         return Replied(action.key, reply, reason, self.clock.monotonic_s())
+
+
+def writes_in_doubt(setter: ParameterSetter) -> WritesInDoubt:
+    """The parameters that a command may still change."""
+    return NO_DOUBT if setter.writer is None else setter.writer.in_doubt
 
 
 def write_parameters(

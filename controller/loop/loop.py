@@ -8,7 +8,7 @@ to the plant before the decision is durable.
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
 
-from controller.loop.executor import ActionExecutor
+from controller.loop.executor import ActionExecutor, writes_in_doubt
 from controller.loop.outputs import Audience, EventLog, Recorder
 from controller.loop.plant_time import PlantTime
 from controller.loop.programs import Programs
@@ -128,6 +128,8 @@ class Loop:
             awaited = [repair.key for repair in self.governor.state.repairs.values() if repair.key]
             for report in self.programs.reports(awaited):
                 self.submit(report)
+        for replied in self.effector.late_replies():
+            self.submit(replied)
         with self.plant.joining_changes():
             for observation, lag_s in self._new_ticks():
                 yield self._process_tick(observation, lag_s)
@@ -172,11 +174,11 @@ class Loop:
             yield self._with_declared_parameters(observation), lag_s
 
     def _with_declared_parameters(self, observation: Observation) -> Observation:
-        """The observation without parameters that healing does not know."""
+        """The observation without parameters that healing does not know; a trial may outlast their declaration."""
         shown = observation.parameters
         if shown is None:
             return observation
-        declared = shown.only(self.governor.healing.known_names)
+        declared = shown.only(self.governor.healing.known_names | self.governor.state.names_on_trial())
         return observation if declared is shown else replace(observation, parameters=declared)
 
     def _update_plant(self) -> None:
@@ -228,10 +230,10 @@ class Loop:
             self.decided(self.governor.state, self.now_s)
         replies = self.effector.carry_out_together(decision.actions, self._send)
         for action, replied in zip(decision.actions, replies, strict=True):
-            if replied.reply in (Reply.APPLIED, Reply.UNKNOWN):  # a request without an answer may have arrived
+            if replied.reply in (Reply.APPLIED, Reply.UNKNOWN, Reply.STARTED):  # it may have arrived
                 self._note_change(action)
-        if replies:
-            reactions = [self.governor.step(replied, self.now_s, self.time.clock_s) for replied in replies]
+        if answered := [replied for replied in replies if replied.reply is not Reply.STARTED]:
+            reactions = [self.governor.step(replied, self.now_s, self.time.clock_s) for replied in answered]
             self._act_on(_join_decisions(reactions))
         for program in decision.programs:
             self._start_program(program)
@@ -297,9 +299,8 @@ class Loop:
                 self._act_on(decision)
         finally:  # telemetry continues if the journal fails
             assessment = self._assess_and_publish(_mark_if_doubted(observation, self.governor), phase, nodes)
-        self.submit(
-            Assessed(assessment, observation.parameters, lag_s, nodes_governed=True, published=observation.kpis)
-        )
+        assessed = Assessed(assessment, observation.parameters, lag_s, nodes_governed=True, published=observation.kpis)
+        self.submit(replace(assessed, in_doubt=writes_in_doubt(self.plant)))
         return ProcessedTick(observation, assessment)
 
     def _with_governor_time(self, observation: Observation) -> Observation:

@@ -5,7 +5,7 @@ read the declarations too, so their methods import what they need.
 """
 
 from abc import abstractmethod
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, ClassVar, Protocol, cast
@@ -36,6 +36,7 @@ class PlantOptions:
     ours: Callable[[], frozenset[NodeId]] | None = None  # returns the nodes that the journal holds isolated
     data_dir: Path | None = None  # for the plant's history; None to store none
     is_daemon: bool = False  # a daemon starts without an unusable source of measurements, if it has another
+    on_trial: Callable[[], frozenset[str]] = frozenset  # returns the parameters that may have an unverified value
 
 
 class ServedPlant(Protocol):
@@ -61,14 +62,9 @@ class SystemKind(SystemPolicies):
         return self.config.plant.kind
 
     @property
-    def action_deadline_s(self) -> float:
-        """The longest time that an action at its plant may take."""
-        return self.config.plant.deadline_s
-
-    @property
-    def lock_name(self) -> str:
-        """What a controller locks on this machine, since the system may grant no lease; "" for nothing."""
-        return ""
+    def lock_names(self) -> Sequence[str]:
+        """What a controller locks on this machine, since the system may grant no lease."""
+        return ()
 
     @abstractmethod
     def make_plant(self, options: PlantOptions) -> Plant:

@@ -3,18 +3,19 @@
 import math
 import time
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import closing
+from contextlib import closing, suppress
+from dataclasses import replace
 
 from controller.cluster.plants.http import HttpPlant
 from controller.cluster.plants.wire import InvalidAnswerError
 from controller.config.pace import paced
 from controller.config.policies import healing_policy
 from controller.config.settings import Config
-from controller.program.parameters import reading_time_s
+from controller.program.installed_unit import unit_obstacle
 from controller.program.plant import ProgramPlant
 from controller.program.prometheus_kpis import PrometheusKpis
 from controller.program.rehearsal import expectations, noise_of
-from controller.runtime.doctor_findings import remedy, require
+from controller.runtime.doctor_findings import listed, remedy, require
 from controller.runtime.plant import Plant
 from controller.runtime.suggestions import suggestion
 from metrics.errors import IaceError, PlantError, UnsupportedError
@@ -36,15 +37,19 @@ def check_program(config: Config, plant: Plant) -> str:
     timeout_s = config.plant.connect_s
     with remedy(_START, IaceError), remedy(_CORRECT, InvalidAnswerError, UnsupportedError), closing(plant):
         info = plant.connect(timeout_s)
-        (latest,) = plant.observe(timeout_s + reading_time_s(config.parameters))
+        (latest,) = plant.observe(timeout_s)
+        if isinstance(plant, ProgramPlant):  # a tick does not wait for slow commands
+            latest = replace(latest, parameters=plant.declared.read(math.inf))
         kpi_problems = [f"the KPI {name} {cause}" for name, cause in latest.unreadable.items()]
         parameter_problems = list(_parameter_problems(plant, config, latest.parameters))
         source = plant.kpis if isinstance(plant, ProgramPlant) else None
         noise: Mapping[str, float] = {}
+        warnings: list[str] = []
         if isinstance(source, PrometheusKpis):
             config = paced(config, info.interval_s, info.windows_s)
             noise = noise_of(config, source, time.monotonic() + timeout_s)
             kpi_problems += _load_problems(config, source, timeout_s)
+            warnings += _mixed_targets(config, source, time.monotonic() + timeout_s)
     remedies = (
         (kpi_problems, _QUERY if config.plant.kind == "program" else _PUBLISH),
         (parameter_problems, _DECLARE if config.has_setters else _SHOW),
@@ -54,7 +59,7 @@ def check_program(config: Config, plant: Plant) -> str:
     sizes = f"{counted(len(config.own_kpis), 'KPI')} and {counted(len(config.parameters), 'parameter')}"
     subject = "has" if config.plant.kind == "program" else "is"
     summary = f"{info.name} {subject} a program with {sizes}, and IACE can read them all"
-    return "\n".join([summary, *expectations(config, latest, noise)])
+    return "\n".join([summary, *warnings, *expectations(config, latest, noise)])
 
 
 def _load_problems(config: Config, source: PrometheusKpis, timeout_s: float) -> Sequence[str]:
@@ -65,12 +70,33 @@ def _load_problems(config: Config, source: PrometheusKpis, timeout_s: float) -> 
     return [f"plant.load {problem}"] if problem else []
 
 
+def _mixed_targets(config: Config, source: PrometheusKpis, ends_s: float) -> Iterator[str]:
+    """Warn of queries that read several targets, since trouble at one program would change the settings of another."""
+    prometheus = source.queries.prometheus
+    queries = {name: table.query for name, table in config.kpi.items()} | {"plant.load": config.plant.load}
+    queries |= {f"get.query of {name}": table.get.query for name, table in config.parameters.items()}
+    now_s = prometheus.now_s(ends_s)
+    for name, query in queries.items():
+        for selector in source.queries.parts(query).selectors if query else ():
+            samples = []
+            with suppress(PlantError):  # the query has a finding of its own
+                samples = prometheus.send_instant(f"count by (job, instance) ({selector})", now_s, ends_s).result()
+            if len(samples) > 1:
+                targets = listed(sorted(sample.labels.get("instance", "no instance") for sample in samples))
+                yield (
+                    f"Warning: {name} mixes {len(samples)} targets ({targets}). Unless the parameters apply to all of "
+                    f'them, select one in {selector}, as by instance="…"'
+                )
+                break
+
+
 def _parameter_problems(plant: Plant, config: Config, present: Parameters | None) -> Iterator[str]:
     if isinstance(plant, ProgramPlant):
-        problems = healing_policy(config).problems(present or Parameters.of({})) | plant.declared.problems
+        problems = healing_policy(config).problems(present or Parameters.of({}))
+        problems |= {name: problem.private_text for name, problem in plant.declared.problems.items()}
         yield from (f"the parameter {problem}" for problem in problems.values())
-        for name, setter in plant.declared.setters.items():
-            if obstacle := setter.obstacle():
+        for name, parameter in plant.declared.declared.items():
+            if obstacle := parameter.setter.obstacle() or unit_obstacle(parameter.table.set.file):
                 yield f"the parameter {name} cannot be set: {obstacle}"
     elif isinstance(plant, HttpPlant) and config.parameters:
         yield from _adapter_problems(plant, config)

@@ -1,212 +1,200 @@
-"""Reads and sets a program's parameters by the owner's commands, files and queries.
+"""Reads and sets all parameters that have `set`, in the background: no tick waits for a command."""
 
-A command may print an error and end with 0, so only the value that is read back counts.
-"""
-
-import logging
-import time
-from collections.abc import Mapping
-from concurrent.futures import ThreadPoolExecutor
+import math
+import threading
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from concurrent.futures import Future, wait
 from typing import Any, NamedTuple
 
-from controller.config.declaration_settings import ParameterSettings
-from controller.config.settings import PlantSettings
-from controller.program.commands import CommandError, Commands, printed
-from controller.program.queries import Queries, Reading
-from controller.program.setters import Setter, SetterError
-from controller.program.setters.command import CommandSetter
-from controller.program.setters.file import FileSetter
-from controller.program.value_lines import find_value
-from controller.runtime.plant import ParameterSetter
-from metrics.errors import PlantError, PlantRefusedError, PlantUnavailableError
+from controller.program.errors import ParameterError
+from controller.program.parameter import Parameter, Shown
+from controller.program.stored_setters import as_stored
+from controller.runtime.plant import ParameterWriter
+from metrics.errors import PlantUnavailableError
 from metrics.parameters import Parameters
-from metrics.readings import as_reading
+from state.action import ApplyParameters, Reply
+from state.governor_inputs import Replied, WritesInDoubt
 
-SHOWN_WITHIN_S = 10.0  # after which a command that has changed nothing is reported; later for a query
-QUERY_LAG_S = 120.0  # for which a query may still show the value before a write
-
-_log = logging.getLogger(f"iace.{__name__}")
-
-
-class NotSetError(PlantRefusedError):
-    """A command or a file has failed; the reason says all."""
-
-    def __init__(self, reason: str) -> None:
-        super().__init__("the change", reason)
-        self.args = (reason,)
+QUICK_S = 0.4  # a tick waits so long for the readings that have been as quick before
+CLOSE_S = 5.0  # for readings that still run, since only this process would stop one that hangs
 
 
-class _Write(NamedTuple):
-    """A value that was sent, and has not shown yet."""
+class _Written(NamedTuple):
+    """The readings around an action, and why it has failed; "" if it has not."""
 
-    value: float
-    replaced: float | None
-    output: str
-    sent_s: float
+    before: Mapping[str, Shown]
+    after: Mapping[str, Shown]
+    failure: str
 
 
-class DeclaredParameters(ParameterSetter):
-    """The parameters that have `set`; `queries` is None without a Prometheus. One call runs at a time."""
+class _Job(NamedTuple):
+    """An action that is being carried out."""
 
-    def __init__(self, tables: Mapping[str, ParameterSettings], commands: Commands, queries: Queries | None) -> None:
-        self._tables = tables
-        self._commands = commands
-        self._queries = queries
-        self.setters: dict[str, Setter] = {
-            name: FileSetter(name, table.set, commands) if table.set.file else CommandSetter(table.set, commands)
-            for name, table in tables.items()
-        }
-        self._notations = {name: table.notation for name, table in tables.items()}
-        self._readings: dict[str, Reading] = {}
-        self._writes: dict[str, _Write] = {}
-        self._written_s: dict[str, float] = {}  # when each parameter was last written
-        self._failures: dict[str, str] = {}  # of the latest write of each parameter
-        self._pool = ThreadPoolExecutor(max(1, len(tables)), thread_name_prefix="iace-parameters")
+    key: str
+    names: frozenset[str]
+    result: Future[_Written]
+
+
+class DeclaredParameters(ParameterWriter):
+    """The parameters of one controller. One thread at a time may call it.
+
+    Args:
+        declared: those of the configuration.
+        former: those of the trials that earlier processes have left. Such a trial ends by its own setters.
+        on_trial: returns the names of those that may have an unverified value.
+    """
+
+    def __init__(
+        self,
+        declared: Sequence[Parameter],
+        former: Sequence[Parameter] = (),
+        on_trial: Callable[[], frozenset[str]] = frozenset,
+    ) -> None:
+        self.declared = {parameter.name: parameter for parameter in declared}
+        self._left = {parameter.name: parameter for parameter in former}
+        self._former = {name: parameter for name, parameter in self._left.items() if name in on_trial()}
+        self._on_trial = on_trial
+        self._shown: dict[str, Shown] = {}
+        self._readings: dict[str, Future[Shown]] = {}
+        self._slow: set[str] = set()
+        self._jobs: list[_Job] = []
 
     @property
-    def problems(self) -> dict[str, str]:
+    def in_use(self) -> dict[str, Parameter]:
+        """The declared parameters, and the former ones until their trial has ended."""
+        return self.declared | self._former
+
+    @property
+    def problems(self) -> dict[str, ParameterError]:
         """Why a parameter could not be read or set at the latest attempt, by its name."""
-        unread = {name: f"{name} {reading.problem}" for name, reading in self._readings.items() if reading.problem}
-        return self._failures | unread
+        problems = {}
+        for name, parameter in self.in_use.items():
+            shown = self._shown.get(name, Shown(problem=ParameterError(f"{name} has not been read yet")))
+            if problem := shown.problem or parameter.failure:
+                problems[name] = problem
+        return problems
 
-    def epoch_seen(self, deadline_s: float) -> int:
-        """A program knows no epochs."""
-        del deadline_s
-        return 0
+    @property
+    def in_doubt(self) -> WritesInDoubt:
+        """The parameters whose latest values prove nothing."""
+        running = {name for job in self._jobs for name in job.names}
+        running |= {name for name in self.in_use if name not in self._shown or self._shown[name].is_stale}
+        failed = (name for name, shown in self._shown.items() if shown.is_in_doubt)
+        return WritesInDoubt(frozenset(running), frozenset(failed))
 
-    def parameters(self) -> Parameters:
-        """The parameters that can be read; `PlantUnavailableError` if none can."""
-        parameters = self.read(reading_time_s(self._tables))
-        if not parameters:
-            raise PlantUnavailableError("; ".join(self.problems.values()))
-        return parameters
+    def read(self, timeout_s: float = QUICK_S) -> Parameters:
+        """Begin new readings, and return the latest values. A slow reading counts once it has ended."""
+        on_trial = self._on_trial()
+        for name in self._former.keys() - on_trial:
+            del self._former[name]
+            self._readings.pop(name, None)
+            self._shown.pop(name, None)
+        self._collect_readings()
+        writing = {name for job in self._jobs for name in job.names}
+        begun = self.in_use.keys() - writing - self._readings.keys()
+        for name in begun:
+            self._readings[name] = in_thread(self._read, name)
+        awaited = begun - self._slow if timeout_s <= QUICK_S else self._readings.keys()
+        wait([self._readings[name] for name in awaited], None if math.isinf(timeout_s) else timeout_s)
+        self._collect_readings()
+        self._slow = set(self._readings)
+        # A parameter that IACE must leave alone is still watched while a trial's value may be in force.
+        return _values({name: shown for name, shown in self._shown.items() if not shown.problem or name in on_trial})
 
-    def read(self, deadline_s: float) -> Parameters:
-        """Read all parameters at once, so that one that hangs costs the others nothing."""
-        futures = {name: self._pool.submit(self._read, name, deadline_s) for name in self._tables}
-        self._readings = {name: future.result() for name, future in futures.items()}
-        values = {name: reading.value for name, reading in self._readings.items() if not reading.problem}
-        for name in self._writes.keys() & values.keys():
-            self._check_write(name, values[name])
-        return Parameters.of(values)
+    def start(self, action: ApplyParameters, *, is_step: bool) -> None:
+        """Begin an action, which follows the earlier ones on the same parameters."""
+        names = frozenset(action.changed_names)
+        earlier = [job.result for job in self._jobs if not job.names.isdisjoint(names)]
+        parameters = self._left | self.in_use
+        for name in names:
+            self._readings.pop(name, None)
+        self._jobs.append(_Job(action.key, names, in_thread(self._write, action, parameters, earlier, is_step)))
 
-    def apply(self, parameters: Parameters, *, key: str, epoch: int, trial: bool = False) -> None:
-        """Set those that may differ from the latest reading; `PlantRefusedError` with the output if any fails."""
-        del key, epoch
-        failures = []
-        for name, value in parameters.only(self._tables).items():
-            if self._is_due(name, value, is_trial=trial) and (failure := self._write(name, value, is_trial=trial)):
-                failures.append(failure)
-        if failures:
-            raise NotSetError("; ".join(failures))
+    def replies(self, now_s: float) -> Iterator[Replied]:
+        """The replies to the actions that have ended since the last call."""
+        for job in [job for job in self._jobs if job.result.done()]:
+            self._jobs.remove(job)
+            before, after, failure = job.result.result()
+            self._shown |= {name: shown for name, shown in after.items() if name in self.in_use}
+            reply = Reply.REFUSED if failure else Reply.APPLIED
+            yield Replied(job.key, reply, failure, now_s, around_step=(_values(before), _values(after)))
+
+    def roll_back(self, action: ApplyParameters, timeout_s: float) -> Parameters:
+        """Carry a rollback out, and return the values before it; `PlantError` if it fails or takes longer."""
+        self.start(action, is_step=False)
+        job = self._jobs.pop()
+        if not wait([job.result], None if math.isinf(timeout_s) else timeout_s).done:
+            raise PlantUnavailableError("its command is still running")
+        before, _, failure = job.result.result()
+        if failure:
+            raise PlantUnavailableError(failure)
+        return _values(before)
+
+    def stored(self) -> Mapping[str, Any]:
+        """What another process needs to roll a trial back."""
+        return as_stored(list(self.in_use.values()))
 
     def close(self) -> None:
-        """End the threads, and close the connections."""
-        self._pool.shutdown(wait=False)
-        if self._queries is not None:
-            self._queries.prometheus.close()
+        """Let the readings end. A command that sets a value goes on without this process."""
+        wait(self._readings.values(), CLOSE_S)
 
-    def _is_due(self, name: str, value: float, *, is_trial: bool) -> bool:
-        """Whether a value must be written. A needless write could reload or restart the program."""
-        table = self._tables[name]
-        if self._readings.get(name, Reading()).value != value:
-            return True
-        if name in self._writes:  # a query may not show the latest write yet, and a failed one may have had its effect
-            return self._writes[name].value != value
-        if is_trial:
-            return False
-        # An earlier process may have written just now, or have changed the file and died before its reload.
-        may_lag = table.get.query is not None and name not in self._written_s
-        return may_lag or self._stored_value(name) not in (None, value)
+    def _collect_readings(self) -> None:
+        for name in [name for name, reading in self._readings.items() if reading.done()]:
+            self._shown[name] = self._readings.pop(name).result()
 
-    def _stored_value(self, name: str) -> float | None:
-        try:
-            text = self.setters[name].written()
-            return None if text is None else self._notations[name].value(text)
-        except SetterError, ValueError:
+    def _read(self, name: str) -> Shown:
+        """Read a parameter. Its owner may have mended a command that no longer works, as after a new password."""
+        parameters = self.in_use
+        if name not in parameters:
+            return Shown()
+        shown = parameters[name].read()
+        if shown.value is None and (mended := self._mended(name, parameters[name])) is not None:
+            return mended.read()
+        return shown
+
+    def _mended(self, name: str, former: Parameter) -> Parameter | None:
+        """The declared parameter of this name, unless it is known to change something else than a former one."""
+        declared = self.declared.get(name)
+        if declared is None or declared is former or declared.table.notation.words != former.table.notation.words:
             return None
+        return declared if declared.table.set.file == former.table.set.file else None
 
-    def _write(self, name: str, value: float, *, is_trial: bool) -> str:
-        """Set one value, and return why that has failed; "" if it has not."""
-        notation, reading = self._notations[name], self._readings.get(name, Reading())
-        output = failure = ""
-        try:
-            output = self.setters[name].write(notation.argument(value), is_trial=is_trial)
-        except (CommandError, SetterError) as error:
-            failure = f"{name} was not set to {notation.text(value)}: {error}"
-        now_s = self._written_s[name] = time.monotonic()
-        self._writes[name] = _Write(value, None if failure else reading.value, output, now_s)
-        self._failures.pop(name, None)
-        if failure:
-            self._failures[name] = failure
-            if not is_trial or self._tables[name].set.file:  # that one is to be repeated, and a file is restored
-                del self._writes[name]
-        return failure
-
-    def _check_write(self, name: str, value: float) -> None:
-        """Forget a write that has shown, and report one that has changed nothing."""
-        write, table = self._writes[name], self._tables[name]
-        waited_s = time.monotonic() - write.sent_s
-        limit_s = (QUERY_LAG_S if table.get.query else SHOWN_WITHIN_S) + (table.responds_in_s or 0.0)
-        # A query may show the written value only because it had that before the write that came between.
-        has_shown = value != write.replaced and (value == write.value or not table.get.query)
-        if not has_shown and waited_s < limit_s:
-            return
-        del self._writes[name]
-        if value == write.replaced != write.value:
-            text = self._notations[name].text
-            self._failures[name] = (
-                f"{name} is still {text(value)}, although the command for {text(write.value)} has ended with 0"
-                f"{printed(write.output)}"
-            )
-            _log.warning("%s", self._failures[name])
-
-    def _read(self, name: str, deadline_s: float) -> Reading:
-        getter = self._tables[name].get
-        deadline_s = min(deadline_s, getter.timeout_s)
-        try:
-            if getter.query and self._queries is not None:
-                ends_s = time.monotonic() + deadline_s
-                now_s = self._queries.prometheus.now_s(ends_s)
-                return self._queries.read([getter.query], now_s, ends_s)[getter.query]
-            if not getter.command:
-                return Reading(as_reading(self._notations[name].value(self.setters[name].loaded() or "")))
-            return self._reading_in(name, self._commands.run(getter.command, deadline_s, getter.input))
-        except (CommandError, SetterError, PlantError, ValueError) as error:
-            return Reading(problem=f"cannot be read: {error}")
-
-    def _reading_in(self, name: str, output: str) -> Reading:
-        """The value in a command's output: in its line, or else at the end, after any name."""
-        getter, notation = self._tables[name].get, self._notations[name]
-        if getter.line is None:
-            # The last line may be "64 MB", "maxmemory 64", or "size=64".
-            last_line = output.strip().rpartition("\n")[2]
-            texts = [last_line, *last_line.replace("=", " ").replace(":", " ").split()[-1:]]
-        else:
-            texts = [match[1]] if (match := find_value(getter.line, output)) else []
-        for text in texts:
-            try:
-                return Reading(as_reading(notation.value(text.strip(" \t\r\"';"))))
-            except ValueError:
+    def _write(
+        self,
+        action: ApplyParameters,
+        parameters: Mapping[str, Parameter],
+        earlier: Sequence[Future[_Written]],
+        is_step: bool,  # noqa: FBT001 - a thread's argument
+    ) -> _Written:
+        wait(earlier)
+        before, after, failures = {}, {}, []
+        for name in action.changed_names:
+            if name not in parameters:
+                failures.append(f"{name} is no longer declared, so IACE cannot set it")
                 continue
-        expected = "ends with the value" if getter.line is None else f'has the line "{getter.line}"'
-        kind = f"one of {', '.join(notation.words)}" if notation.words else "a number, with a unit only if min has one"
-        result = f"{getter.command[0]} has ended with 0{printed(output) or ', and has printed nothing'}"
-        return Reading(problem=f"cannot be read: {result}; expected output that {expected}, {kind}")
+            before[name], after[name], failure = parameters[name].write(action, is_step=is_step)
+            if failure and not is_step and (mended := self._mended(name, parameters[name])) is not None:
+                before[name], after[name], failure = mended.write(action, is_step=False)
+            if failure:
+                failures.append(failure.public_text)
+            if failure and is_step:
+                break
+        return _Written(before, after, "; ".join(failures))
 
 
-def stored_parameters(plant: PlantSettings, stored: Mapping[str, Any]) -> DeclaredParameters:
-    """The parameters as a controller has stored them with its open trial, for the rollback after its end."""
-    tables = {name: ParameterSettings.model_validate(table) for name, table in stored["tables"].items()}
-    queries = Queries(plant) if plant.kind == "program" else None
-    return DeclaredParameters(tables, Commands(**stored["commands"]), queries)
+def _values(readings: Mapping[str, Shown]) -> Parameters:
+    return Parameters.of({name: shown.value for name, shown in readings.items() if shown.value is not None})
 
 
-def reading_time_s(tables: Mapping[str, ParameterSettings]) -> float:
-    """The longest time that reading all parameters takes."""
-    return max((table.get.timeout_s for table in tables.values()), default=0.0)
+def in_thread[**P, T](work: Callable[P, T], /, *values: P.args, **named: P.kwargs) -> Future[T]:
+    """Begin some work. Unlike an executor's thread, this one does not keep the process from ending."""
+    future: Future[T] = Future()
 
+    def run() -> None:
+        try:
+            future.set_result(work(*values, **named))
+        except BaseException as error:  # noqa: BLE001 - raised again in the thread that asks
+            future.set_exception(error)
 
-def writing_time_s(tables: Mapping[str, ParameterSettings]) -> float:
-    """The longest time that setting all parameters takes; a failed reload is followed by another one."""
-    return sum(table.set.timeout_s * (2 if table.set.file else 1) for table in tables.values())
+    threading.Thread(target=run, name="iace-parameter", daemon=True).start()
+    return future

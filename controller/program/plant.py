@@ -1,6 +1,5 @@
 """Joins the source of a program's KPIs with the commands and files of its parameters."""
 
-import time
 from collections.abc import Sequence
 from dataclasses import replace
 
@@ -10,8 +9,6 @@ from controller.runtime.system_names import PROGRAM
 from metrics.errors import PlantUnavailableError
 from metrics.observation import Capability, Observation
 from metrics.parameters import Parameters
-
-READING_MIN_S = 0.5  # for the parameters, however long the KPIs have taken
 
 
 class ProgramPlant(Plant):
@@ -24,8 +21,8 @@ class ProgramPlant(Plant):
     @property
     def info(self) -> PlantInfo:
         """That of the source, with the parameters."""
-        capabilities = frozenset({Capability.PARAMETERS} if self.declared.setters else ())
-        problems = self.declared.problems
+        capabilities = frozenset({Capability.PARAMETERS} if self.declared.in_use else ())
+        problems = {name: problem.public_text for name, problem in self.declared.problems.items()}
         return replace(
             self.kpis.info,
             capabilities=capabilities,
@@ -35,6 +32,11 @@ class ProgramPlant(Plant):
             has_epochs=False,
         )
 
+    @property
+    def writer(self) -> DeclaredParameters:
+        """The owner's commands and files."""
+        return self.declared
+
     def connect(self, deadline_s: float) -> PlantInfo:
         """Connect to the source of the KPIs."""
         if (info := self.kpis.connect(deadline_s)).system != PROGRAM:
@@ -43,11 +45,10 @@ class ProgramPlant(Plant):
 
     def observe(self, deadline_s: float) -> Sequence[Observation]:
         """The new ticks, with the parameters that can be read."""
-        started_s = time.monotonic()
         observations = self.kpis.observe(deadline_s)
         if not observations:
             return observations
-        parameters = self.declared.read(max(started_s + deadline_s - time.monotonic(), READING_MIN_S)) or None
+        parameters = self.declared.read() or None
         return [replace(observation, parameters=parameters) for observation in observations]
 
     def next_tick_in_s(self) -> float:
@@ -56,15 +57,12 @@ class ProgramPlant(Plant):
 
     def epoch_seen(self, deadline_s: float) -> int:
         """A program knows no epochs."""
-        return self.declared.epoch_seen(deadline_s)
+        del deadline_s
+        return 0
 
     def parameters(self) -> Parameters:
         """The parameters that can be read."""
-        return self.declared.parameters()
-
-    def apply(self, parameters: Parameters, *, key: str, epoch: int, trial: bool = False) -> None:
-        """Set those that differ."""
-        self.declared.apply(parameters, key=key, epoch=epoch, trial=trial)
+        return self.declared.read()
 
     def close(self) -> None:
         """Close the connections; the programs are left as they are."""

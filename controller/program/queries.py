@@ -29,10 +29,14 @@ _LABELS_NAMED = 3
 
 
 class Reading(NamedTuple):
-    """A number; NaN with a `problem`, which is the end of a sentence that begins with its name."""
+    """A number; NaN with a `problem`, which is the end of a sentence that begins with its name.
+
+    `age_s` is the time since its oldest metric was scraped.
+    """
 
     value: float = math.nan
     problem: str = ""
+    age_s: float = 0.0
 
 
 class Queries:
@@ -105,7 +109,10 @@ class Queries:
         except PlantError as error:
             return Reading(problem=f"has a query that fails: {getattr(error, 'reason', error)}")
         problem = self._staleness(query, ages_s) or self._shape_problem(query, samples, ages_s)
-        return Reading(problem=problem) if problem else Reading(as_reading(samples[0].value))
+        if problem:
+            return Reading(problem=problem)
+        age_s = max((ages_s.get(selector, 0.0) for selector in self.parts(query).selectors), default=0.0)
+        return Reading(as_reading(samples[0].value), age_s=age_s)
 
     def _staleness(self, query: str, ages_s: Mapping[Selector, float]) -> str:
         """Why the value of a query would not be of the present; a rate lasts for its window after a target has died."""

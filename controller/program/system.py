@@ -8,12 +8,14 @@
 
 # ruff: noqa: PLC0415 - each method imports what it needs, so that a command loads no more
 
+from collections.abc import Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 from controller.cluster.http_system import HttpSystem
 from controller.loop.system_kind import PlantOptions
 from controller.runtime.clock import VirtualClock
+from controller.runtime.data_dir import WRITES
 from controller.runtime.plant import Plant, PlantInfo
 from controller.runtime.system_names import PROGRAM
 from metrics.assessment import PlantAssessor
@@ -22,6 +24,8 @@ from state.machine.event import Phase
 if TYPE_CHECKING:
     from controller.loop.phases.checks import Checks
     from controller.loop.phases.follower import Follower, Surroundings
+    from controller.program.parameter import Parameter
+    from controller.program.queries import Queries
     from controller.runtime.leadership.plant_lease import LeaseKeeper
 
 
@@ -34,36 +38,38 @@ class ProgramSystem(HttpSystem):
     judges_benefit = False
 
     @property
-    def action_deadline_s(self) -> float:
-        """The time limits of the owner's commands count too."""
-        from controller.program.parameters import reading_time_s, writing_time_s
-
-        tables = self.config.parameters if self.config.has_setters else {}
-        return self.config.plant.deadline_s + reading_time_s(tables) + writing_time_s(tables)
-
-    @property
-    def lock_name(self) -> str:
-        """The commands and files, since one Prometheus has many programs; or else the adapter's address."""
+    def lock_names(self) -> Sequence[str]:
+        """What each setter changes, since one Prometheus has many programs; or else the adapter's address."""
         if self.config.may_be_program:
-            return super().lock_name
-        setters = (table.set for table in self.config.parameters.values())
-        return "".join(sorted(setter.model_dump_json(exclude={"timeout_s"}) for setter in setters))
+            return super().lock_names
+        return [parameter.setter.identity for parameter in self._declared(None, None)]
 
     def make_plant(self, options: PlantOptions) -> Plant:
         """Create the adapter; `ConfigInvalidError` if the address or the token file is invalid."""
-        from controller.program.commands import Commands
+        from controller.cluster.left_trial import stored_setters
         from controller.program.parameters import DeclaredParameters
         from controller.program.plant import ProgramPlant
         from controller.program.prometheus_kpis import PrometheusKpis
         from controller.program.queries import Queries
+        from controller.program.stored_setters import from_stored
 
-        config = self.config
-        if config.may_be_program:
-            return super().make_plant(options)
+        config, data_dir = self.config, options.data_dir
+        records = data_dir and data_dir / WRITES
         queries = Queries(config.plant) if config.plant.kind == "program" else None
+        left = [] if data_dir is None else stored_setters(data_dir)
+        former = [parameter for stored in left for parameter in from_stored(stored, queries, records)]
+        has_left_trial = any(parameter.name in options.on_trial() for parameter in former)
+        if config.may_be_program and (config.parameters or not has_left_trial):
+            return super().make_plant(options)
         kpis = super().make_plant(options) if queries is None else PrometheusKpis(config, queries)
-        commands = Commands(str(Path.cwd()), has_shared_journal=bool(config.journal.url))
-        return ProgramPlant(kpis, DeclaredParameters(config.parameters, commands, queries))
+        return ProgramPlant(kpis, DeclaredParameters(self._declared(queries, records), former, options.on_trial))
+
+    def _declared(self, queries: Queries | None, records: Path | None) -> list[Parameter]:
+        from controller.program.commands import Commands
+        from controller.program.parameter import Parameter
+
+        commands = Commands(str(Path.cwd()), has_shared_journal=bool(self.config.journal.url))
+        return [Parameter(name, table, commands, queries, records) for name, table in self.config.parameters.items()]
 
     def make_lease_keeper(self, host: object | None) -> LeaseKeeper | None:
         """Only an adapter that sets the parameters may grant a lease."""

@@ -19,6 +19,7 @@ TELEMETRY = "telemetry.db"
 SERVERS = "servers.db"  # what balancers counted of each server, for all runs and the daemon
 USUAL = "usual.db"  # what the daemon has learned to be usual for each service
 AUDITS = "ledgers"  # what all runs and the daemon know of each ledger that they have audited
+WRITES = "parameters"  # what all runs and the daemon have written to each parameter of a program
 PROPOSALS = "proposals"
 INCIDENTS = "incidents"  # the counts before decisions about servers, beside their journal
 REPAIRS = "repairs"  # the output of repair programs, beside their journal

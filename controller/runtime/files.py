@@ -17,14 +17,11 @@ PUBLIC_MODE = 0o666
 PRIVATE_MODE = 0o600  # for whatever comes from the daemon's journal, which has operators' names and reasons
 
 
-def write_atomically(
-    path: Path, content: bytes, mode: int = PUBLIC_MODE, *, like: os.stat_result | None = None
-) -> Path:
+def write_atomically(path: Path, content: bytes, mode: int = PUBLIC_MODE) -> Path:
     """Write `content` to `path` atomically: after a crash there is the old file or the new one, never a partial one.
 
     Missing directories are created. The content is only ever visible to the users that `mode`, less the umask, allows,
-    and that could read the file which it replaces. It gets the mode and the group of `like`, and its owner if this
-    account may give files away. Returns `path`.
+    and that could read the file which it replaces. Returns `path`.
 
     Raises:
         OSError: the directory or the file cannot be written; no partial file remains.
@@ -37,11 +34,6 @@ def write_atomically(
         temporary.unlink()  # a killed process with the same number may have left a file with another mode
     try:
         with open(temporary, "xb", opener=partial(os.open, mode=mode)) as file:
-            if like is not None:
-                with contextlib.suppress(PermissionError):
-                    os.fchown(file.fileno(), like.st_uid, -1)
-                os.fchown(file.fileno(), -1, like.st_gid)  # or a program that reads as that group would be locked out
-                os.fchmod(file.fileno(), like.st_mode & 0o777)
             file.write(content)
             file.flush()
             os.fsync(file.fileno())

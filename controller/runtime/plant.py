@@ -7,11 +7,11 @@ checks that need them are skipped with the reason. Every call has a total deadli
 """
 
 import math
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass, field
 from fractions import Fraction
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING, Any, Protocol
 
 from metrics.errors import PlantError, UnsupportedError
 from metrics.observation import Capability, NodeId, Observation, Placement, ServiceId
@@ -23,6 +23,8 @@ if TYPE_CHECKING:
     from concurrent.futures import Future
 
     from controller.runtime.ledger_values import EntryPage, Wallets
+    from state.action import ApplyParameters
+    from state.governor_inputs import Replied, WritesInDoubt
 
 Tokens = int | Fraction  # an exact amount
 
@@ -181,8 +183,38 @@ class KpiSource(Protocol):
         ...
 
 
+class ParameterWriter(Protocol):
+    """Sets parameters by commands, which may take longer than a tick should, and may fail after their effect."""
+
+    @property
+    def in_doubt(self) -> WritesInDoubt:
+        """The parameters whose latest values prove nothing."""
+        ...
+
+    def start(self, action: ApplyParameters, *, is_step: bool) -> None:
+        """Begin an action, which follows the earlier ones on the same parameters."""
+        ...
+
+    def replies(self, now_s: float) -> Iterator[Replied]:
+        """The replies to the actions that have ended since the last call, dated `now_s`."""
+        ...
+
+    def roll_back(self, action: ApplyParameters, timeout_s: float) -> Parameters:
+        """Carry a rollback out, and return the values before it; `PlantError` if it fails or takes longer."""
+        ...
+
+    def stored(self) -> Mapping[str, Any]:
+        """What another process needs to roll a trial back, as JSON."""
+        ...
+
+
 class ParameterSetter(Protocol):
     """Reads and sets the parameters of a system. A rollback needs nothing else."""
+
+    @property
+    def writer(self) -> ParameterWriter | None:
+        """What sets the parameters instead of `apply`; None if that does."""
+        return None
 
     def epoch_seen(self, deadline_s: float) -> int:
         """The highest fencing epoch that the plant has seen so far, 0 if none; the controller's must be higher."""

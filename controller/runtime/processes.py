@@ -14,6 +14,7 @@ from controller.runtime.operating_system import IS_POSIX, NEEDS_LINUX
 
 OUTPUT_MAX_BYTES = 16 * 1024 * 1024
 _CHUNK_BYTES = 65536
+_POLL_S = 0.1
 _groups: set[int] = set()  # process groups of programs that may have left processes behind
 
 
@@ -42,6 +43,7 @@ def run_program(
     *,
     withheld: Container[str] = (),
     directory: str | None = None,
+    awaits_children: bool = True,
 ) -> Ended:
     """Run a program with these arguments and wait for its end.
 
@@ -54,6 +56,7 @@ def run_program(
         source: a file for its standard input, which is empty by default.
         withheld: the environment variables that it does not get.
         directory: its working directory, if that is not ours.
+        awaits_children: whether it has only ended once the processes that it leaves behind have closed its output.
 
     Raises:
         ProgramTimeoutError: it ran for too long, or a subprocess kept its output open.
@@ -73,17 +76,17 @@ def run_program(
     )
     try:
         with process:
-            output, errors, code = _finish(process, ends_s)
+            output, errors, code = _finish(process, ends_s, awaits_children=awaits_children)
     finally:
         _collect_orphans(process.pid)
     return Ended(code, output.decode(errors="replace"), errors.decode(errors="replace"))
 
 
-def _finish(process: subprocess.Popen[bytes], ends_s: float) -> tuple[bytes, bytes, int]:
+def _finish(process: subprocess.Popen[bytes], ends_s: float, *, awaits_children: bool) -> tuple[bytes, bytes, int]:
     """Standard output, standard error and exit code of a program; all of its session is killed if it takes too long."""
     output, errors = bytearray(), bytearray()
     try:
-        _read(process, ends_s, output, errors)
+        _read(process, ends_s, output, errors, awaits_children=awaits_children)
         return bytes(output), bytes(errors), process.wait(left_s(ends_s))
     except BaseException as error:
         with suppress(ProcessLookupError):
@@ -107,7 +110,9 @@ def _collect_orphans(group: int) -> None:
         _groups.discard(candidate)
 
 
-def _read(process: subprocess.Popen[bytes], ends_s: float, output: bytearray, errors: bytearray) -> None:
+def _read(
+    process: subprocess.Popen[bytes], ends_s: float, output: bytearray, errors: bytearray, *, awaits_children: bool
+) -> None:
     """Read standard output and standard error to the end."""
     assert process.stdout is not None  # noqa: S101 - it was requested
     assert process.stderr is not None  # noqa: S101 - the same
@@ -116,7 +121,11 @@ def _read(process: subprocess.Popen[bytes], ends_s: float, output: bytearray, er
         for stream in received:
             waiting.register(stream, selectors.EVENT_READ)
         while waiting.get_map():
-            for ready, _ in waiting.select(left_s(ends_s)):
+            has_ended = not awaits_children and process.poll() is not None
+            readable = waiting.select(0.0 if has_ended else min(left_s(ends_s), _POLL_S))
+            if has_ended and not readable:
+                return
+            for ready, _ in readable:
                 chunk = os.read(ready.fd, _CHUNK_BYTES)
                 received[ready.fd] += chunk
                 if not chunk:

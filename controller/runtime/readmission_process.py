@@ -21,7 +21,8 @@ from typing import Any
 
 FILE = "balancer.json"  # in the directory of a controller's journal; names the load balancer
 FILE_VERSION = 2  # version 1 mostly lacks `haproxy_cfg` in its settings
-RELEASED = b'{"released": true, "schema_version": %d}' % FILE_VERSION  # its content once nothing is left to undo
+RELEASED_START = b'{"released": true'  # of such a file once nothing is left to undo
+RELEASED = b'%s, "schema_version": %d}' % (RELEASED_START, FILE_VERSION)
 CHECK_S = 1.0  # interval at which it checks that file, once its controller has ended
 ENDING_S = 3.0  # for which a killed controller may still hold its lock, after its pipe was closed
 RETRY_S = 5.0  # after a failed attempt
@@ -168,7 +169,7 @@ def _wait_until(time_s: float, file: str, handle: int) -> bool:
     """Wait until a time of day; returns False as soon as another controller or `iace release` has taken over."""
     while not is_governed(file):
         with suppress(OSError):
-            if os.pread(handle, len(RELEASED), 0) == RELEASED:
+            if os.pread(handle, len(RELEASED_START), 0) == RELEASED_START:
                 return False
         left_s = time_s - time.time()
         if left_s <= 0:

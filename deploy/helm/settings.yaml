@@ -207,6 +207,7 @@ ParameterSettings:
   "max": {"type": "number"}
   "whole": {"type": "boolean"}
   "granularity": {"type": "number"}
+  "units": {"type": "object", "items": {"type": "number", "exclusiveMinimum": 0}}
   "choices": {"type": "array", "items": {"type": "number"}}
   "mode": {"type": "string", "enum": ["observe", "approve", "act"]}
   "affects": {"type": "object", "items": {"type": "string", "enum": ["raises", "lowers"]}}

@@ -15,4 +15,4 @@ configMapGenerator:
 images:
   - name: iace
     newName: iace # the registry to which you have pushed what the Dockerfile builds
-    newTag: 4.0.0
+    newTag: 4.1.0

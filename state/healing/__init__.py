@@ -49,6 +49,7 @@ class HealingPolicy(HealingDefaults):
     groups: tuple[Group, ...] = ()  # only if there are several
     delay_factor: float = 1.0  # on the longest delay that the search allows for
     response_ticks: int = 0  # after which any step has shown; 0 if that follows from `settle_ticks`
+    sets_singly: bool = False  # whether each parameter has a command or a file of its own
 
     def group_of(self, names: Iterable[str]) -> str:
         """The name of the first group with one of these parameters; "" if there are not several groups."""
@@ -92,11 +93,6 @@ class HealingPolicy(HealingDefaults):
         """Why healing cannot use a declared parameter, by its name."""
         texts = {parameter.name: parameter.problem(present.get(parameter.name)) for parameter in self.parameters}
         return {name: text for name, text in texts.items() if text}
-
-    def if_readable(self, present: Parameters | None, names: Iterable[str]) -> Parameters | None:
-        """The `present` parameters; None if a declared one of these is missing, whose value may still apply."""
-        is_complete = present is not None and all(name in present for name in self.known_names.intersection(names))
-        return present if is_complete else None
 
     def unobserved(self, present: Parameters) -> Parameters:
         """The parameters that may go back to the owner's values; that needs no approval."""

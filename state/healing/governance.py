@@ -2,11 +2,12 @@
 
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager
+from dataclasses import replace
 from typing import Unpack
 
 from metrics.parameters import Parameters
 from state.action import RESTART, Refusal, Reply
-from state.governor_inputs import Assessed, Draft, Replied, Unmeasured
+from state.governor_inputs import NO_DOUBT, Assessed, Draft, Replied, Unmeasured
 from state.healing import TRIAL_APPROVAL, Activity, Change, Trials, other_writers, silence
 from state.healing.failed_rollback import RollbackRepeater
 from state.healing.runner import STEP_KEY, TrialRunner
@@ -32,6 +33,7 @@ class TrialGovernance(Trials):
         self._dry_run = dry_run
         self._runner: TrialRunner | None = None  # of the latest trial
         self._present: Parameters | None = None  # the parameters that the system has last shown
+        self._in_doubt = NO_DOUBT
         self._trial: Trial | None = None  # that has set them
         self._cadence = silence.Cadence(system.policy)
         self._repeater = RollbackRepeater()
@@ -45,10 +47,13 @@ class TrialGovernance(Trials):
         self._observation_count += 1
         self._awaits_approval = False
         self._present = tick.parameters
+        self._in_doubt = tick.in_doubt
         if self._runner is not None:
-            self._runner.show(tick.parameters)
+            self._runner.show(tick.parameters, tick.in_doubt)
         self._cadence.note_tick(tick.assessment.received_s)
-        self._system.count(tick, doubted=doubted, trial=self._trial)
+        if self._trial is not None:  # the search would begin anew if a parameter were missing for a moment
+            tick = replace(tick, parameters=self._trial.if_readable(tick.parameters))
+        self._system.count(self._with_declared(tick), doubted=doubted, trial=self._trial)
 
     def note_refusals(self, refusals: Iterable[Refusal]) -> None:
         """Note which other actions were refused in this tick, because those that only wait come before healing."""
@@ -56,6 +61,9 @@ class TrialGovernance(Trials):
 
     def replied(self, draft: Draft, replied: Replied) -> None:
         """Handle the system's reply to a change of parameters."""
+        trial = draft.state.trial or draft.state.failed_rollback
+        if trial is None or replied.key not in (trial.key, trial.rollback_key):
+            return  # its command has outlasted a further decision
         draft.record(REPLY_EVENTS[replied.reply], key=replied.key, reason=replied.reason or None)
         with self._open_trial(draft) as runner:
             if runner is not None:
@@ -90,18 +98,22 @@ class TrialGovernance(Trials):
     def advance_unmeasured(self, draft: Draft, unmeasured: Unmeasured) -> None:
         """Take the open trial back, or repeat a failed rollback, although no tick comes."""
         self._present = unmeasured.parameters
+        self._in_doubt = unmeasured.in_doubt
         with self._open_trial(draft) as runner:
             if runner is None:
                 self._repeat_rollback(draft, unmeasured.received_s)
                 return
-            runner.show(unmeasured.parameters)
+            runner.show(unmeasured.parameters, unmeasured.in_doubt)
+            if runner.writes.is_running and runner.writes.is_sent:  # the command may be restarting the program
+                self._cadence.restart(unmeasured.received_s)
+                return
             # The system's time stands still without ticks, so the controller's clock continues it.
             moment = Moment(draft.now_s + self._cadence.silent_s(unmeasured.received_s), unmeasured.received_s)
             runner.advance_unmeasured(draft, moment, is_connected=unmeasured.is_connected)
 
     def start(self, draft: Draft, tick: Assessed, forbidden_by: Guard | None) -> None:
         """Begin the trial that the first strategy proposes, if no guard forbids it."""
-        state, system = draft.state, self._system
+        state, system, tick = draft.state, self._system, self._with_declared(tick)
         plan = system.plan(state, tick) if self._policy.enabled and state.trial is None else None
         if plan is None:
             self._idle_ticks = 0
@@ -194,15 +206,21 @@ class TrialGovernance(Trials):
         trial = None if self._dry_run else draft.state.trial
         if trial is not None and (self._runner is None or self._runner.trial.journaled is not trial):
             self._runner = TrialRunner(self._system, OpenTrial(trial), draft.state.healing)
-            self._runner.show(self._present)
+            self._runner.show(self._present, self._in_doubt)
         recorded = len(draft.events)
         yield None if trial is None else self._runner
         for event in draft.events[recorded:]:
             self._system.note(event, draft.state)
 
+    def _with_declared(self, tick: Assessed) -> Assessed:
+        """The tick without the parameters that only the trial of an earlier configuration has."""
+        declared = tick.parameters and tick.parameters.only(self._policy.known_names)
+        return tick if declared is tick.parameters else replace(tick, parameters=declared or None)
+
     def _repeat_rollback(self, draft: Draft, received_s: float) -> None:
-        if (failed := draft.state.failed_rollback) is not None:
-            self._repeater.advance(draft, self._policy.if_readable(self._present, failed.changed_names()), received_s)
+        failed = draft.state.failed_rollback
+        if failed is not None and not self._in_doubt.concern(failed.changed_names()):
+            self._repeater.advance(draft, failed.if_readable(self._present), received_s)
 
     def _compare_with_before(self, draft: Draft, runner: TrialRunner | None) -> None:
         """Undo healing if the system stays worse than it was before, and later say whether that was the cause."""

@@ -62,6 +62,11 @@ class Measurements:
         if not self._incomplete_ticks:
             self._complete_at_s = now_s
 
+    def excuse_silence(self) -> None:
+        """Count the time without KPIs from now on."""
+        self._incomplete_ticks = min(self._incomplete_ticks, 1)
+        self._complete_at_s = self._now_s
+
     @property
     def unknown(self) -> tuple[str, ...]:
         """The judged KPIs that have no value in the latest tick, unless that is in doubt."""

@@ -37,6 +37,7 @@ class PendingWrites:
         has_lagged: whether the system has been late with a write of this trial.
         has_given_up: whether the time of a write has run out, and nothing has shown of it.
         has_been_prompt: whether the system has shown a step at once, in this trial or as the last one before it.
+        is_in_doubt: whether a write has failed, and may take effect all the same, even after a later one.
         is_steady: whether the latest tick has shown the same values as the one before.
     """
 
@@ -45,6 +46,7 @@ class PendingWrites:
         self.has_lagged = False
         self.has_given_up = False
         self.has_been_prompt = was_late is False
+        self.is_in_doubt = False
         self.is_steady = False
         self._verify_s = verify_s
         self._was_late = was_late
@@ -64,7 +66,7 @@ class PendingWrites:
         A prompt system has carried out a write even if the next one replaced it before any tick could show it.
         """
         is_prompt = self._was_late is False and not self.has_lagged
-        return not is_prompt and (bool(self._writes) or self._after_restart is not None)
+        return self.is_in_doubt or (not is_prompt and (bool(self._writes) or self._after_restart is not None))
 
     @property
     def waited_s(self) -> float:

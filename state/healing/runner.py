@@ -9,6 +9,7 @@ every strategy, and for the values of a person:
 3. What first shows after a step is IACE's own, and no other value is ever undone; see `writes.py`.
 4. No values are kept that break a limit which held without them.
 5. No values are kept while a KPI that was known before is unknown, and none are verified while any is.
+6. Nothing is concluded while a command runs, and no rollback is verified while a failed step may still take effect.
 
 Source: docs/reference/model.md section 6.
 """
@@ -17,7 +18,7 @@ from collections.abc import Mapping, Sequence
 
 from metrics.parameters import Parameters
 from state.action import RELOAD, RESTART, ApplyParameters, Reply
-from state.governor_inputs import EVIDENCE_MAX_S, Assessed, Draft, Replied
+from state.governor_inputs import EVIDENCE_MAX_S, Assessed, Draft, Replied, WritesInDoubt
 from state.healing import other_writers, silence
 from state.healing.measurement import WINDOWS_MAX
 from state.healing.silence import Bounds
@@ -38,6 +39,7 @@ DEADLINE_TICKS = 3600  # of at least a second; a search on a late system with ma
 RETURN_FACTOR = 4.0  # KPIs have so many times as long to return after a step back as they may be missing after a step
 STEP_KEY = "apply-"  # begins the idempotency key of a step
 REPLACED = "other parameters were set during the trial; they are kept"
+PARTLY_REPLACED = "somebody else has set a parameter during the trial; that stays, and IACE takes its own values back"
 OVERTAKEN = "somebody else has set parameters, which a pending write of IACE would replace; they are written again"
 BLIND = "the KPIs were unknown for too long"
 
@@ -61,9 +63,10 @@ class TrialRunner:
         self._note_step(draft, self.trial.previous, self.trial.proposed)
         self.writes.send_step(draft)
 
-    def show(self, parameters: Parameters | None) -> None:
-        """Take in the system's parameters; further ones may have been declared since the trial began."""
-        parameters = self._policy.if_readable(parameters, self.trial.journaled.changed_names())
+    def show(self, parameters: Parameters | None, in_doubt: WritesInDoubt) -> None:
+        """Take in the system's parameters; the declared ones may be others than when the trial began."""
+        parameters = self.trial.journaled.if_readable(parameters)
+        self.writes.note_doubt(in_doubt)
         self.writes.shown = {} if parameters is None else parameters.only(self.trial.journaled.previous).as_dict()
 
     def replied(self, draft: Draft, replied: Replied) -> None:
@@ -79,6 +82,9 @@ class TrialRunner:
         moment = Moment(draft.now_s, tick.assessment.received_s)
         trial.all_ticks += 1
         trial.deadline_s = trial.deadline_s or moment.received_s + DEADLINE_TICKS * max(tick_s, 1.0)
+        if self.writes.is_running:
+            self._measurements.excuse_silence()  # the command may be restarting the program
+            return
         is_steady = self._follow_writes(draft, moment)
         if vanished := self._measurements.vanished:
             self._leave_silence(draft, moment, vanished)
@@ -330,7 +336,8 @@ class TrialRunner:
         trial = self.trial
         for strategy in self._system.strategies:
             strategy.note_refusal(trial.proposed)
-        if trial.last_shown is None:
+        # A failed command stays in doubt for minutes, which is too long for a previous step that may do harm.
+        if trial.last_shown is None or (self._policy.sets_singly and not self.is_rollback_worse):
             self.roll_back(draft, reason, RollbackFault.PLANT)
             return
         self._take_step(draft, trial.last_shown, "the latest step has failed")
@@ -360,7 +367,11 @@ class TrialRunner:
         rollback = writes.rollback(draft)
         expected = rollback.applied_to(Parameters.of(writes.shown or rollback.parameters))
         confirmed = writes.read_back(rollback.key, expected.as_dict(), moment)
-        if confirmed and writes.repeats_left:
+        is_undone = writes.may_have_landed and bool(writes.shown) and expected != writes.shown
+        writes.may_have_landed = False
+        if is_undone:
+            writes.send_rollback(draft)
+        elif confirmed and writes.repeats_left:
             # The right values prove nothing yet: only an accepted request makes the system refuse the old epoch.
             writes.repeats_left -= 1
             draft.act(rollback)
@@ -527,6 +538,10 @@ class TrialRunner:
     ) -> None:
         """End the trial with its values, if the rules allow that; `replaced` says that others have set values."""
         measurements = self._measurements
+        if replaced and self._leaves_unproven_values:
+            other_writers.note_reset(draft, self._policy, self.writes.shown, self.trial.journaled)
+            self.roll_back(draft, PARTLY_REPLACED)
+            return
         if not (replaced or self.strategy.is_final or self._system.works_despite_doubt):
             if measurements.unknown:
                 self.roll_back(draft, f"{reason}, but {self._policy.limits.labels(measurements.unknown)} is unknown")
@@ -558,6 +573,13 @@ class TrialRunner:
         )
         if replaced:
             other_writers.note_reset(draft, self._policy, self.writes.shown, self.trial.journaled)
+
+    @property
+    def _leaves_unproven_values(self) -> bool:
+        """Whether others have set only some values. Who writes all parameters at once has adopted the rest."""
+        previous = self.trial.previous
+        has_own = any(value != previous[name] for name, value in self.writes.remaining_values().items())
+        return self._policy.sets_singly and not self.strategy.is_final and (has_own or self.writes.pending.is_in_doubt)
 
     def _late_effect(self, draft: Draft) -> dict[str, object]:
         """The field of the healing record that says how long the trial's values may act after its rollback."""

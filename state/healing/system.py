@@ -175,6 +175,7 @@ class HealedSystem:
             Check(tick.parameters is None, Guard.CAPABILITY, 0.0, 1.0),
             Check(forbidden_by is not None, forbidden_by or "", 0.0, 1.0),
             Check(now_s < unseen_until_s, "unseen_change", now_s, unseen_until_s),
+            Check(tick.in_doubt.concern(tick.parameters or ()), "write_in_doubt", 1.0, 0.0),
             Check(state.healing is not None and state.healing.vanished is not None, KPIS_VANISHED, 1.0, 0.0),
             Check(resets >= RESETS_MAX, OTHER_WRITER, resets, RESETS_MAX),
             *self._disturbances(state, tick, need),

@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 from metrics.parameters import Parameters
 from state.action import ApplyParameters, Reply, is_towards
-from state.governor_inputs import Draft, Replied
+from state.governor_inputs import Draft, Replied, WritesInDoubt
 from state.healing import HealingPolicy
 from state.healing.pending_writes import PendingWrites
 from state.healing.trial import OpenTrial, Stage
@@ -40,6 +40,8 @@ class Writes:
         repeats_left: of a rollback, in case the change of an earlier controller arrives after it.
         is_urgent: the KPIs have vanished, so the writes must reach the system if anything can.
         alters: whether the system has rounded or capped a step.
+        is_running: a command has not ended, or nothing was read since, so the values say nothing.
+        may_have_landed: a failed step is no longer in doubt, and may have undone a rollback just now.
     """
 
     def __init__(self, policy: HealingPolicy, trial: OpenTrial, record: HealingRecord | None) -> None:
@@ -49,6 +51,8 @@ class Writes:
         self.repeats_left = 0
         self.is_urgent = False
         self.alters = False
+        self.is_running = False
+        self.may_have_landed = False
         self._verify_s = policy.verify_s
         self._trial = trial
         self._replies = Replies()
@@ -87,6 +91,14 @@ class Writes:
         if not trial.applied:
             self.pending.add(trial.key, trial.proposed)
 
+    def note_doubt(self, in_doubt: WritesInDoubt) -> None:
+        """Note which writes of commands are in doubt."""
+        names = self._trial.journaled.changed_names()
+        has_failed = not in_doubt.failed.isdisjoint(names)
+        self.is_running = not in_doubt.running.isdisjoint(names)
+        self.may_have_landed |= self.pending.is_in_doubt and not has_failed
+        self.pending.is_in_doubt = has_failed
+
     def expect(self, key: str, received_s: float) -> None:
         """Let the observations from this time on show what became of a write."""
         self._replies.add(key, received_s)
@@ -109,13 +121,15 @@ class Writes:
             self.pending.note_acceptance(key)
         elif replied.reply is Reply.REFUSED:
             self.pending.note_refusal(key)
-            if key == self._trial.journaled.key:
-                self._first_shown = dict.fromkeys(self._trial.proposed)
         if replied.around_step is not None:
             # So a person's change is taken for the system's rounding only if it falls between these two readings.
             before, after = replied.around_step
             self._note_first_values(before, is_after_step=False)
             self._note_first_values(after, is_after_step=True)
+        if replied.reply is Reply.REFUSED and key == self._trial.journaled.key:
+            # Whoever sees a step fail may make it by hand, so no later value counts as its rounding.
+            shown = {} if replied.around_step is None else self._altered
+            self._first_shown = {**dict.fromkeys(self._trial.proposed), **shown}
 
     def note_read_back(self, *, is_altered: bool) -> None:
         """Note that the latest step has shown."""

@@ -489,6 +489,12 @@ class Trial:
         settings = self.own_settings()
         return {name for name, value in self.previous.items() if any(own.get(name, value) != value for own in settings)}
 
+    def if_readable(self, present: Parameters | None) -> Parameters | None:
+        """The `present` parameters; None if one that the trial has changed is missing. Others count as they were."""
+        if present is None or not self.changed_names() <= present.keys():
+            return None
+        return present if self.previous.keys() <= present.keys() else Parameters.of({**self.previous, **present})
+
     def latest_step(self) -> tuple[Mapping[str, float], Mapping[str, float]]:
         """The values before and after a step that has not been read back."""
         return self.superseded or (*self.former_targets, self.previous)[0], self.proposed
@@ -887,6 +893,10 @@ class DurableState:
     def unverified_trials(self) -> list[Trial]:
         """The trials whose values may apply: the open ones, and those whose rollback has failed."""
         return [trial for group in self.all_groups if (trial := group.trial or group.failed_rollback) is not None]
+
+    def names_on_trial(self) -> frozenset[str]:
+        """The parameters that may have an unverified value."""
+        return frozenset(name for trial in self.unverified_trials for name in trial.changed_names())
 
     @property
     def healing_records(self) -> list[HealingRecord]:

@@ -177,6 +177,7 @@ class LoopStage:
             deadline_s=DEADLINE_S,
             history_ticks=self.history_ticks if is_restart else 0,
             history_deadline_s=DEADLINE_S,
+            claims=plant.info.has_epochs,
             programs=self._programs,
         )
         self._loop = self._controller.connect(connection)

@@ -27,6 +27,7 @@ from state.machine.event_fields import only
 from state.machine.state_machine import PhaseMachine
 
 RELEASE_COMMAND = "iace release --all"
+COMMANDS_S = 20.0  # for those of all rollbacks; the background process does the rest, and systemd waits 30 s
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,6 +48,7 @@ class Cleanup:
     name: str  # makes the idempotency keys unique
     messages: list[str] = field(default_factory=list)
     complete: bool = True  # False if a later run must repeat it
+    commands_end_s: float = field(default_factory=lambda: time.monotonic() + COMMANDS_S)
 
     def undo_run(self, state: DurableState) -> Self:
         """Undo all changes of a run, and report the nodes that it has isolated or had an action in flight for."""
@@ -91,7 +93,10 @@ class Cleanup:
         """Take the trial's own values back. Values that IACE did not set stay, and are reported."""
         clock_s = time.time()
         rollback = replace(trial.rollback(key, clock_s), is_forced=is_recent_step(trial.sent_clock_s, clock_s))
-        before = write_parameters(self.plant, rollback, key=key, epoch=epoch)
+        if (writer := self.plant.writer) is None:
+            before = write_parameters(self.plant, rollback, key=key, epoch=epoch)
+        else:
+            before = writer.roll_back(rollback, max(0.0, self.commands_end_s - time.monotonic()))
         parameters = rollback.applied_to(before or rollback.parameters)
         for name, value in parameters.only(trial.previous).items():
             if value != trial.previous[name]:

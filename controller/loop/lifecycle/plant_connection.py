@@ -172,7 +172,12 @@ class PlantConnection:
         config = self.job.config
         bodies_max = BODIES_MAX if self._is_daemon else None
         return make_plant(
-            config, self.virtual, bodies_max=bodies_max, data_dir=self.job.data_dir, is_daemon=self._is_daemon
+            config,
+            self.virtual,
+            bodies_max=bodies_max,
+            data_dir=self.job.data_dir,
+            is_daemon=self._is_daemon,
+            on_trial=self.governor.state.names_on_trial,
         )
 
     @cached_property
@@ -183,7 +188,7 @@ class PlantConnection:
             self.plant_clock = self.virtual
         elif self._is_daemon:
             # An adapter that hangs must not block the ticks or the shutdown.
-            self._bounded_plant = BoundedPlant(plant, self.system.action_deadline_s)
+            self._bounded_plant = BoundedPlant(plant, self.job.config.plant.deadline_s)
             plant = self._bounded_plant
         return MeteredPlant(plant, self.meter, self.clock)
 

@@ -6,7 +6,7 @@ from pathlib import Path
 from controller.config.settings import Config
 from controller.loop.system_kind import PlantOptions, system_of
 from controller.runtime.clock import VirtualClock
-from controller.runtime.leadership.machine_lock import MachineLock
+from controller.runtime.leadership.machine_lock import MachineLocks
 from controller.runtime.leadership.plant_lease import LeaseKeeper
 from controller.runtime.plant import Plant
 from metrics.observation import NodeId
@@ -20,6 +20,7 @@ def make_plant(
     isolated_nodes: Callable[[], frozenset[NodeId]] | None = None,
     data_dir: Path | None = None,
     is_daemon: bool = False,
+    on_trial: Callable[[], frozenset[str]] = frozenset,
 ) -> Plant:
     """Create the configured plant; `PlantOptions` describes the arguments.
 
@@ -29,7 +30,8 @@ def make_plant(
         StoreFailedError: the store with the recording does not answer.
         NotPermittedError: the recording may not be read.
     """
-    return system_of(config).make_plant(PlantOptions(virtual, bodies_max, isolated_nodes, data_dir, is_daemon))
+    options = PlantOptions(virtual, bodies_max, isolated_nodes, data_dir, is_daemon, on_trial)
+    return system_of(config).make_plant(options)
 
 
 def make_lease_keeper(config: Config, host: object | None = None) -> LeaseKeeper | None:
@@ -45,7 +47,7 @@ def make_lease_keeper(config: Config, host: object | None = None) -> LeaseKeeper
     return system_of(config).make_lease_keeper(host)
 
 
-def make_machine_lock(config: Config, name: str) -> MachineLock | None:
+def make_machine_lock(config: Config, name: str) -> MachineLocks | None:
     """Create the lock on an owner's program for the controller with this display name; None for other systems."""
-    lock_name = system_of(config).lock_name
-    return MachineLock(lock_name, name) if lock_name else None
+    lock_names = system_of(config).lock_names
+    return MachineLocks(lock_names, name) if lock_names else None

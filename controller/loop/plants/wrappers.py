@@ -9,7 +9,7 @@ from inspect import signature
 from queue import SimpleQueue
 from typing import TYPE_CHECKING, Any, NoReturn
 
-from controller.runtime.plant import Plant, PlantInfo
+from controller.runtime.plant import ParameterWriter, Plant, PlantInfo
 from metrics.errors import PlantUnavailableError, UnsupportedError
 from metrics.observation import NodeId, Placement, ServiceId
 from metrics.recent_requests import RecentRequests
@@ -63,6 +63,11 @@ class WrappedPlant(Plant):
     def info(self) -> PlantInfo:
         """The plant's name, system and capabilities."""
         return self._plant.info
+
+    @property
+    def writer(self) -> ParameterWriter | None:
+        """What sets the parameters in the background."""
+        return self._plant.writer
 
     def next_tick_in_s(self) -> float:
         """The time until `observe` has a new tick."""
@@ -231,6 +236,10 @@ class ReadOnlyPlant(WrappedPlant):
 
     Callers should not try to act in a dry run; this refuses the calls of those that do.
     """
+
+    @property
+    def writer(self) -> None:
+        """None, since a dry run sets no parameter."""
 
     def share_work(self, on_probation: frozenset[NodeId], deadline_s: float) -> None:
         """Do nothing: a dry run does not change the shares of the nodes."""

@@ -3,23 +3,24 @@
 from typing import Protocol
 
 
-class SetterError(Exception):
-    """A value cannot be set or read; the message says why."""
-
-
 class Setter(Protocol):
-    """One parameter's way to its program. Values are texts, as the program knows them."""
+    """One parameter's way to its program. Values are texts, as the program knows them. Raises `ParameterError`."""
 
-    def write(self, text: str, *, is_trial: bool) -> str:
-        """Set a value, and return what the program has said. Raises `SetterError` or `CommandError`."""
+    @property
+    def identity(self) -> str:
+        """What it changes. Two configurations that change the same thing have the same."""
         ...
 
-    def loaded(self) -> str | None:
-        """The value that the program has last been given; None if that is unknown. Raises `SetterError`."""
+    def write(self, text: str, timeout_s: float, lock: int | None) -> str:
+        """Set a value, and return what the program has said. `lock` is as for `Commands.change`."""
         ...
 
-    def written(self) -> str | None:
-        """The value that the program would have after a restart; None if that is unknown. Raises `SetterError`."""
+    def stored(self) -> str | None:
+        """The value that the program would have after a restart; None if that is unknown."""
+        ...
+
+    def store(self, text: str) -> None:
+        """Change that value, and not the running program."""
         ...
 
     def obstacle(self) -> str:

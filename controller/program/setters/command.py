@@ -1,11 +1,10 @@
 """Sets a parameter by a command."""
 
-import shutil
-from collections.abc import Sequence
+import json
 from typing import NamedTuple
 
 from controller.config.declaration_settings import VALUE, SetSettings
-from controller.program.commands import Commands
+from controller.program.commands import Command, Commands
 
 
 class CommandSetter(NamedTuple):
@@ -14,27 +13,23 @@ class CommandSetter(NamedTuple):
     settings: SetSettings
     commands: Commands
 
-    def write(self, text: str, *, is_trial: bool) -> str:
+    @property
+    def identity(self) -> str:
+        """The command with its input."""
+        return json.dumps([*self.commands.resolved(self.settings.command), self.settings.input])
+
+    def write(self, text: str, timeout_s: float, lock: int | None) -> str:
         """Run the command, and return its output."""
-        del is_trial
-        settings = self.settings
-        command = [word.replace(VALUE, text) for word in settings.command]
-        return self.commands.run(command, settings.timeout_s, settings.input and settings.input.replace(VALUE, text))
+        arguments = [word.replace(VALUE, text) for word in self.settings.command]
+        line = self.settings.input and self.settings.input.replace(VALUE, text)
+        return self.commands.change(Command(arguments, timeout_s, line), lock)
 
-    def loaded(self) -> None:
-        """A command leaves no record."""
+    def stored(self) -> None:
+        """A command stores nothing."""
 
-    def written(self) -> None:
-        """A command leaves no record."""
+    def store(self, text: str) -> None:
+        """A command stores nothing."""
 
     def obstacle(self) -> str:
         """Whether the command's program is missing."""
-        return missing_program(self.settings.command)
-
-
-def missing_program(command: Sequence[str]) -> str:
-    """Why a command cannot be started; "" if it can, or if there is none."""
-    if not command or shutil.which(command[0]):
-        return ""
-    hint = "; give each argument as a separate text" if " " in command[0] else ""
-    return f"there is no program {command[0]} that this account may run{hint}"
+        return self.commands.obstacle(self.settings.command)

@@ -14,6 +14,7 @@ import struct
 import sys
 import threading
 import time
+from collections.abc import Iterable
 from contextlib import suppress
 from dataclasses import replace
 from typing import NamedTuple
@@ -143,6 +144,34 @@ class MachineLock:
         if self._listener is not None:
             self._listener.close()
             self._listener = None
+
+
+class MachineLocks:
+    """One controller's locks on all that it changes. It has all of them or none; the methods are `MachineLock`'s."""
+
+    def __init__(self, programs: Iterable[str], name: str) -> None:
+        self._locks = [MachineLock(program, name) for program in sorted(set(programs))]
+
+    @property
+    def taken_by(self) -> str:
+        """The controller that has taken one of the locks; "" if none has."""
+        return max(lock.taken_by for lock in self._locks)
+
+    def acquire(self, *, take_over: bool = False) -> Rival | None:
+        """Take or keep the locks; returns the controller that has one instead."""
+        rival = next(filter(None, (lock.acquire(take_over=take_over) for lock in self._locks)), None)
+        if rival is not None:  # a controller that only waits must not exclude a third one
+            self.release()
+        return rival
+
+    def renew(self) -> Rival | None:
+        """Keep the locks, unless one was taken over; returns the controller that has it instead."""
+        return next(filter(None, (lock.renew() for lock in self._locks)), None)
+
+    def release(self) -> None:
+        """Let other controllers take the locks."""
+        for lock in self._locks:
+            lock.release()
 
 
 def socket_address(program: str) -> str:

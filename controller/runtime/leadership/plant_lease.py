@@ -8,7 +8,7 @@ wait.
 A lost lease is noticed at the next renewal, after `RENEW_S` at most. Until then the plant refuses the old epoch, if it
 supports epochs; otherwise an expired lease is renewed before each action.
 
-An owner's program usually keeps neither leases nor epochs, so its controllers also need the `MachineLock`.
+An owner's program usually keeps neither leases nor epochs, so its controllers also need the `MachineLocks`.
 """
 
 import os
@@ -23,7 +23,7 @@ from pathlib import Path
 from typing import Protocol
 
 from controller.runtime.clock import boot_id
-from controller.runtime.leadership.machine_lock import MachineLock, Rival
+from controller.runtime.leadership.machine_lock import MachineLocks, Rival
 from metrics.errors import NotLeaderError, PlantError, unwritable
 
 FILE = "controller"
@@ -165,7 +165,7 @@ class PlantLease:
         monotonic_s: Callable[[], float],
         deadline_s: float,
         take_over: bool = False,
-        machine_lock: MachineLock | None = None,
+        machine_lock: MachineLocks | None = None,
     ) -> None:
         self._keeper = keeper
         self._machine_lock = machine_lock

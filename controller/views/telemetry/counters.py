@@ -160,7 +160,7 @@ class Meter:
             self._history.incidents.forget_before(event.at_s)
 
     def _count_trial(self, number: int, outcome: str) -> None:
-        self.trials_ended[outcome] += 1
+        self.trials_ended[outcome] = self.trials_ended.get(outcome, 0) + 1  # its parameters may be gone
         for name in sorted(self._history.trials.moved.get(number, ())):
             self.trials[name, outcome] = self.trials.get((name, outcome), 0) + 1  # a reload may have declared it
 

@@ -69,7 +69,8 @@ def test_it_finds_the_interval_and_the_window(queries):
     [("max(wait)", 5), ("scalar(min(wait))", 3), ("1 / zero", 1e15), ("sum(errors) or vector(0)", 0)],
 )
 def test_a_query_gives_its_number(queries, query, value):
-    assert read(queries, query) == (value, "")
+    reading = read(queries, query)
+    assert (reading.value, reading.problem) == (value, "")
 
 
 @pytest.mark.parametrize(

@@ -10,7 +10,7 @@ from contextlib import ExitStack, closing
 import pytest
 
 from controller.runtime.leadership import machine_lock
-from controller.runtime.leadership.machine_lock import MachineLock, program_at
+from controller.runtime.leadership.machine_lock import MachineLocks, program_at
 from controller.runtime.leadership.plant_lease import Identity, PlantHeldError, PlantLease
 from testbed.real.waiting import until
 
@@ -43,7 +43,7 @@ def lease(url):
     with ExitStack() as stack:
 
         def make(name, **options):
-            options |= {"monotonic_s": lambda: 0.0, "deadline_s": 1.0, "machine_lock": MachineLock(url, name)}
+            options |= {"monotonic_s": lambda: 0.0, "deadline_s": 1.0, "machine_lock": MachineLocks([url], name)}
             return stack.enter_context(closing(PlantLease(None, identity=Identity(name), name=name, **options)))
 
         yield make
@@ -147,3 +147,14 @@ def test_a_hanging_controller_yields_only_to_a_takeover(lease, holder, monkeypat
     successor.renew()
     with pytest.raises(PlantHeldError, match="successor"):
         lease("third").take(1)
+
+
+def test_configurations_that_share_one_parameter_exclude_each_other(tmp_path):
+    """The one that waits does not hold up a third one."""
+    a, b, c = (f"{tmp_path}/{name}" for name in "abc")
+    first, second, third = MachineLocks([b], "first"), MachineLocks([a, b, c], "second"), MachineLocks([a, c], "third")
+    try:
+        assert (first.acquire(), second.acquire().name, third.acquire()) == (None, "first", None)
+    finally:
+        for locks in (first, second, third):
+            locks.release()
