@@ -17,6 +17,7 @@ from controller.cluster.phases import findings
 from controller.cluster.plants import wallet_reader
 from controller.commands import backtest, canary
 from controller.config import files as config_files
+from controller.program import write_record
 from controller.proposals import builder
 from controller.readers import nginx_config
 from controller.readers.logs import (
@@ -35,7 +36,6 @@ from controller.readers.logs import (
 )
 from controller.recordings import json_reader, recording, samples, sections, tables
 from controller.replay.incidents import incident
-from controller.program import write_record
 from controller.runtime import (
     command_runner,
     documents,

@@ -139,7 +139,9 @@ class TrialProcess(BackgroundProcess):
         if self._trial is None:
             return None
         # A cluster that offers `trials` waits as long, until the controller's lease has expired.
-        return {**self._head, "trial": self._trial, "function": f"{__name__}:roll_back_left", "patience_s": LEASE_S}
+        job = {"function": f"{__name__}:roll_back_left", "patience_s": LEASE_S}
+        # A command that fails may restart the program each time.
+        return {**self._head, "trial": self._trial, **job, "backs_off": self._writer is not None}
 
 
 class LeftValues(NamedTuple):

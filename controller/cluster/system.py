@@ -11,6 +11,7 @@
 
 from collections.abc import Callable
 from functools import partial
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 from controller.cluster.http_system import ESSENTIAL_CHECKS, HttpSystem
@@ -134,8 +135,9 @@ class EmbeddedCluster(ClusterSystem):
 class HttpCluster(HttpSystem, ClusterSystem):
     """A cluster at `plant.url`."""
 
-    def check_plant(self) -> str:
+    def check_plant(self, data_dir: Path | None = None) -> str:
         """Check that the cluster answers, and list what IACE can do with it."""
+        del data_dir
         from controller.cluster.doctor import check_plant
 
         return check_plant(self.config)

@@ -49,7 +49,7 @@ class GetSettings(Section):
 
     command: tuple[str, ...] = Field(default=(), strict=False)
     """A program with its arguments, which prints only the value, a name and the value, or `line`. There is no shell."""
-    input: str | None = Field(default=None, max_length=1000)
+    input: str | None = Field(default=None, max_length=16_000)
     """A line for the command's standard input."""
     line: str | None = None
     """The line with the value, such as `"Maxconn: {value}"`. If it has text after the value, more may follow."""
@@ -65,7 +65,7 @@ class SetSettings(Section):
 
     command: tuple[str, ...] = Field(default=(), strict=False)
     """A program with its arguments, in which IACE replaces `{value}`. There is no shell."""
-    input: str | None = Field(default=None, max_length=1000)
+    input: str | None = Field(default=None, max_length=16_000)
     """A line for the command's standard input, which may have `{value}` instead."""
     file: Path | None = Field(default=None, strict=False)
     """A file that the program reads, and that has `line` with the present value. IACE changes only that value."""

@@ -26,6 +26,7 @@ from controller.config.marks import System, system_of
 from controller.config.problem_text import problem_text, setting_type
 from controller.config.rehearsal import is_rehearsal, without_production
 from controller.config.rules import rule_problems
+from controller.config.secret_variables import program_name
 from controller.config.settings import Config
 from controller.config.sizes import PAIR, for_size
 from controller.config.tables import Nested, nested, settings_by_path
@@ -380,8 +381,8 @@ class _Fitted:
 def _line(key: str, value: object) -> str:
     if isinstance(value, _Fitted):
         return f"# {key} = {toml_value(value.usual)}  # not set: IACE may fit it to the system"
-    if key in _COMMANDS and isinstance(value, list) and len(value) > 1:
-        return f"# {key} runs {toml_value(value[0])}, with arguments that may be secret"
+    if key in _COMMANDS and isinstance(value, list) and value and value != [program_name(value)]:
+        return f"# {key} runs {toml_value(program_name(value))}, with arguments that may be secret"
     if value in (None, _HIDDEN):
         return f"# {key} is {'not set' if value is None else 'set, and secret'}"
     return f"{key} = {toml_value(value)}"

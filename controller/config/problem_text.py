@@ -25,7 +25,12 @@ def problem_text(detail: ErrorDetails, table: Sequence[str] = ()) -> str:
         return 'should be a list, as in ["redis-cli", "config", "get", "maxmemory"]; there is no shell'
     expected = "should be a table" if detail["type"] in _NO_TABLE else detail["msg"].removeprefix("Input ")
     # A token that was entered as an address or a file by mistake must not be printed.
-    if parts[-1].endswith(("url", "_file")) or isinstance(detail["input"], Mapping):
+    is_secret = "headers" in parts or (parts[0] == "parameters" and not {"get", "set"}.isdisjoint(parts[2:]))
+    if (
+        parts[-1].endswith(("url", "_file"))
+        or (is_secret and parts[-1] != "timeout_s")
+        or isinstance(detail["input"], Mapping)
+    ):
         return expected
     value = repr(detail["input"])
     excerpt = value if len(value) <= _SHOWN_CHARACTERS else f"{value[:_SHOWN_CHARACTERS]}…"

@@ -1,7 +1,7 @@
 """Names the environment variables that hold IACE's own secrets. A repair program gets all others."""
 
 import re
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Mapping, Sequence
 
 from controller.config.repair_settings import RepairSettings
 
@@ -29,6 +29,11 @@ def foreign_secrets(environment: Mapping[str, str], passed: Collection[str]) -> 
         for name, value in environment.items()
         if name not in withheld and (_SECRET_NAME.search(name) or _URL_WITH_PASSWORD.search(value))
     ]
+
+
+def program_name(command: Sequence[str]) -> str:
+    """The program of a command. Its first word may be a whole command line by mistake, or a variable of a shell."""
+    return re.sub(r"(?s)([\s=]).*", r"\1…", command[0])
 
 
 def _is_secret(name: str, value: str) -> bool:

@@ -9,6 +9,7 @@
 
 # ruff: noqa: PLC0415 - each method imports what it needs, so that a command loads no more
 
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 from controller.loop.system_kind import PlantOptions, SystemKind
@@ -96,6 +97,7 @@ class FleetSystem(SystemKind):
         del epoch, phase
         return f"connected to {info.name}"
 
-    def check_plant(self) -> str:
+    def check_plant(self, data_dir: Path | None = None) -> str:
         """Skip this check, because `doctor/` has one for each source and for the balancer."""
+        del data_dir
         raise NotApplicableError("covered by the fleet checks below")

@@ -117,8 +117,9 @@ class SystemKind(SystemPolicies):
         """What a daemon says when it has connected."""
         return f"governing {info.name} ({info.system}), epoch {epoch}, {phase}"
 
-    def check_plant(self) -> str:
+    def check_plant(self, data_dir: Path | None = None) -> str:
         """Make the check `plant` of `iace doctor`, and return its text."""
+        del data_dir
         return f"{self.config.plant.kind}: needs no server"
 
 

@@ -13,7 +13,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
-from controller.config.secret_variables import JOURNAL_PASSWORD, foreign_secrets, withheld_variables
+from controller.config.secret_variables import JOURNAL_PASSWORD, foreign_secrets, program_name, withheld_variables
 from controller.program.errors import ParameterError
 from controller.program.secret_words import masked
 from controller.runtime import command_runner
@@ -46,7 +46,7 @@ class Commands(NamedTuple):
 
     def read(self, command: Command) -> str:
         """Run a command that changes nothing, and return its output; raises `ParameterError`."""
-        program = command.arguments[0]
+        program = program_name(command.arguments)
         try:
             with open(command_runner.pipe_with(command.input), "rb") as source:  # noqa: PTH123 - it has no path
                 ended = run_program(
@@ -68,13 +68,13 @@ class Commands(NamedTuple):
             raise ParameterError(f"{program} has ended with {ended.code}", command.masked(ended.output + ended.errors))
         return ended.output if ended.output.strip() else ended.errors
 
-    def change(self, command: Command, lock: int | None) -> str:
+    def change(self, command: Command, locks: Sequence[int]) -> str:
         """Run a command that changes the program, and return its masked output; raises `ParameterError`.
 
-        Its time limit applies, and the open file `lock` stays locked, even if this process ends first.
+        Its time limit applies, and these open files stay locked, even if this process ends first.
         """
-        program, withheld = command.arguments[0], self._withheld()
-        job = {"arguments": command.arguments, "timeout_s": command.timeout_s, "input": command.input, "lock": lock}
+        program, withheld = program_name(command.arguments), self._withheld()
+        job = {"arguments": command.arguments, "timeout_s": command.timeout_s, "input": command.input, "locks": locks}
         environment = {name: value for name, value in os.environ.items() if name not in withheld}
         try:
             runner = command_runner.start(job | {"kills_children": False}, environment, self.directory)
@@ -89,7 +89,7 @@ class Commands(NamedTuple):
         finally:  # it stays for as long as a program that the command has started
             threading.Thread(target=runner.wait, name="iace-command", daemon=True).start()
         if "error" in result:
-            raise ParameterError(result["error"])
+            raise ParameterError(result["error"].replace(command.arguments[0], program))
         output = command.masked(result["output"])
         if result["is_killed"]:
             problem = f"{program} was stopped after {command.timeout_s:.3g} s (set.timeout_s)"
@@ -103,7 +103,7 @@ class Commands(NamedTuple):
         if not arguments or self._program(arguments[0]):
             return ""
         hint = "; give each argument as a separate text" if " " in arguments[0] else ""
-        return f"there is no program {arguments[0]} that this account may run{hint}"
+        return f"there is no program {program_name(arguments)} that this account may run{hint}"
 
     def resolved(self, arguments: Sequence[str]) -> list[str]:
         """A command with the real path of each file that it names, which is the same in any folder."""

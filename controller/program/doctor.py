@@ -37,12 +37,12 @@ def check_program(config: Config, plant: Plant) -> str:
     timeout_s = config.plant.connect_s
     with remedy(_START, IaceError), remedy(_CORRECT, InvalidAnswerError, UnsupportedError), closing(plant):
         info = plant.connect(timeout_s)
-        (latest,) = plant.observe(timeout_s)
-        if isinstance(plant, ProgramPlant):  # a tick does not wait for slow commands
+        source = plant.kpis if isinstance(plant, ProgramPlant) else plant
+        (latest,) = source.observe(timeout_s)
+        if isinstance(plant, ProgramPlant):  # a tick would not wait for slow commands
             latest = replace(latest, parameters=plant.declared.read(math.inf))
         kpi_problems = [f"the KPI {name} {cause}" for name, cause in latest.unreadable.items()]
         parameter_problems = list(_parameter_problems(plant, config, latest.parameters))
-        source = plant.kpis if isinstance(plant, ProgramPlant) else None
         noise: Mapping[str, float] = {}
         warnings: list[str] = []
         if isinstance(source, PrometheusKpis):

@@ -1,13 +1,14 @@
 """Says whether the installed systemd unit could change a file. The doctor usually runs as root, and outside of it."""
 
 import os
-import shlex
+import re
 import stat
 from contextlib import suppress
 from pathlib import Path
 
 UNIT = "iace.service"
 FOLDERS = (Path("/usr/lib/systemd/system"), Path("/etc/systemd/system"))  # a later one takes precedence
+_WORD = re.compile(r"""\"[^"]*"|'[^']*'|\S+""")
 STATE = Path("/var/lib")
 _KEYS = ("ExecStart", "ReadWritePaths", "StateDirectory", "ProtectSystem", "User", "SupplementaryGroups")
 
@@ -35,17 +36,20 @@ def _settings() -> dict[str, list[str]]:
     readable = [path for _, path in sorted(drop_ins.items()) if os.access(path, os.R_OK)]
     settings: dict[str, list[str]] = {}
     for path in (units[-1], *readable) if units else ():
-        for line in path.read_text(encoding="utf-8", errors="replace").splitlines():
+        for line in path.read_text(encoding="utf-8", errors="replace").replace("\\\n", " ").splitlines():
             key, _, value = map(str.strip, line.partition("="))
             if key in _KEYS:
-                settings[key] = [*settings.get(key, []), *shlex.split(value)] if value else []
+                settings[key] = (
+                    [*settings.get(key, []), *(word.strip("\"'") for word in _WORD.findall(value))] if value else []
+                )
     return settings
 
 
 def _configuration(command: list[str]) -> str:
     """The text of the file that a command gets with --config; "" if that cannot be read."""
     with suppress(OSError, ValueError, IndexError):
-        return Path(command[command.index("--config") + 1]).read_text(encoding="utf-8")
+        words = [part for word in command for part in word.split("=", 1)]
+        return Path(words[words.index("--config") + 1]).read_text(encoding="utf-8")
     return ""
 
 

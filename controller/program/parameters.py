@@ -9,6 +9,7 @@ from typing import Any, NamedTuple
 from controller.program.errors import ParameterError
 from controller.program.parameter import Parameter, Shown
 from controller.program.stored_setters import as_stored
+from controller.program.writing import Written, carry_out
 from controller.runtime.plant import ParameterWriter
 from metrics.errors import PlantUnavailableError
 from metrics.parameters import Parameters
@@ -19,20 +20,12 @@ QUICK_S = 0.4  # a tick waits so long for the readings that have been as quick b
 CLOSE_S = 5.0  # for readings that still run, since only this process would stop one that hangs
 
 
-class _Written(NamedTuple):
-    """The readings around an action, and why it has failed; "" if it has not."""
-
-    before: Mapping[str, Shown]
-    after: Mapping[str, Shown]
-    failure: str
-
-
 class _Job(NamedTuple):
     """An action that is being carried out."""
 
     key: str
     names: frozenset[str]
-    result: Future[_Written]
+    result: Future[Written]
 
 
 class DeclaredParameters(ParameterWriter):
@@ -52,10 +45,14 @@ class DeclaredParameters(ParameterWriter):
     ) -> None:
         self.declared = {parameter.name: parameter for parameter in declared}
         self._left = {parameter.name: parameter for parameter in former}
+        for name, parameter in self.declared.items():
+            if name in self._left and as_stored([self._left[name]]) == as_stored([parameter]):
+                del self._left[name]
         self._former = {name: parameter for name, parameter in self._left.items() if name in on_trial()}
         self._on_trial = on_trial
         self._shown: dict[str, Shown] = {}
         self._readings: dict[str, Future[Shown]] = {}
+        self._mended: set[str] = set()  # former parameters for which the declared ones stand in
         self._slow: set[str] = set()
         self._jobs: list[_Job] = []
 
@@ -63,6 +60,11 @@ class DeclaredParameters(ParameterWriter):
     def in_use(self) -> dict[str, Parameter]:
         """The declared parameters, and the former ones until their trial has ended."""
         return self.declared | self._former
+
+    @property
+    def unreadable(self) -> dict[str, ParameterError]:
+        """Why the latest reading of a parameter is of no use, by its name."""
+        return {name: shown.problem for name, shown in self._shown.items() if shown.problem}
 
     @property
     def problems(self) -> dict[str, ParameterError]:
@@ -85,7 +87,7 @@ class DeclaredParameters(ParameterWriter):
     def read(self, timeout_s: float = QUICK_S) -> Parameters:
         """Begin new readings, and return the latest values. A slow reading counts once it has ended."""
         on_trial = self._on_trial()
-        for name in self._former.keys() - on_trial:
+        for name in self._former.keys() - (on_trial - self._mended):
             del self._former[name]
             self._readings.pop(name, None)
             self._shown.pop(name, None)
@@ -93,7 +95,7 @@ class DeclaredParameters(ParameterWriter):
         writing = {name for job in self._jobs for name in job.names}
         begun = self.in_use.keys() - writing - self._readings.keys()
         for name in begun:
-            self._readings[name] = in_thread(self._read, name)
+            self._readings[name] = in_thread(self._read, self.in_use[name])
         awaited = begun - self._slow if timeout_s <= QUICK_S else self._readings.keys()
         wait([self._readings[name] for name in awaited], None if math.isinf(timeout_s) else timeout_s)
         self._collect_readings()
@@ -108,7 +110,7 @@ class DeclaredParameters(ParameterWriter):
         parameters = self._left | self.in_use
         for name in names:
             self._readings.pop(name, None)
-        self._jobs.append(_Job(action.key, names, in_thread(self._write, action, parameters, earlier, is_step)))
+        self._jobs.append(_Job(action.key, names, in_thread(_write, action, parameters, earlier, is_step=is_step)))
 
     def replies(self, now_s: float) -> Iterator[Replied]:
         """The replies to the actions that have ended since the last call."""
@@ -142,44 +144,26 @@ class DeclaredParameters(ParameterWriter):
         for name in [name for name, reading in self._readings.items() if reading.done()]:
             self._shown[name] = self._readings.pop(name).result()
 
-    def _read(self, name: str) -> Shown:
+    def _read(self, parameter: Parameter) -> Shown:
         """Read a parameter. Its owner may have mended a command that no longer works, as after a new password."""
-        parameters = self.in_use
-        if name not in parameters:
-            return Shown()
-        shown = parameters[name].read()
-        if shown.value is None and (mended := self._mended(name, parameters[name])) is not None:
-            return mended.read()
+        shown, declared = parameter.read(), self.declared.get(parameter.name, parameter)
+        is_broken = shown.value is None or parameter.failure is not None
+        is_comparable = declared is not parameter and declared.table.notation.words == parameter.table.notation.words
+        # Only the trial's own value shows that the new commands are for the same program.
+        if is_broken and is_comparable and declared.read().value == parameter.record.history.step_value is not None:
+            self._mended.add(parameter.name)
         return shown
 
-    def _mended(self, name: str, former: Parameter) -> Parameter | None:
-        """The declared parameter of this name, unless it is known to change something else than a former one."""
-        declared = self.declared.get(name)
-        if declared is None or declared is former or declared.table.notation.words != former.table.notation.words:
-            return None
-        return declared if declared.table.set.file == former.table.set.file else None
 
-    def _write(
-        self,
-        action: ApplyParameters,
-        parameters: Mapping[str, Parameter],
-        earlier: Sequence[Future[_Written]],
-        is_step: bool,  # noqa: FBT001 - a thread's argument
-    ) -> _Written:
-        wait(earlier)
-        before, after, failures = {}, {}, []
-        for name in action.changed_names:
-            if name not in parameters:
-                failures.append(f"{name} is no longer declared, so IACE cannot set it")
-                continue
-            before[name], after[name], failure = parameters[name].write(action, is_step=is_step)
-            if failure and not is_step and (mended := self._mended(name, parameters[name])) is not None:
-                before[name], after[name], failure = mended.write(action, is_step=False)
-            if failure:
-                failures.append(failure.public_text)
-            if failure and is_step:
-                break
-        return _Written(before, after, "; ".join(failures))
+def _write(
+    action: ApplyParameters,
+    parameters: Mapping[str, Parameter],
+    earlier: Sequence[Future[Written]],
+    *,
+    is_step: bool,
+) -> Written:
+    wait(earlier)
+    return carry_out(action, parameters, is_step=is_step)
 
 
 def _values(readings: Mapping[str, Shown]) -> Parameters:

@@ -1,5 +1,6 @@
 """Joins the source of a program's KPIs with the commands and files of its parameters."""
 
+import logging
 from collections.abc import Sequence
 from dataclasses import replace
 
@@ -10,6 +11,8 @@ from metrics.errors import PlantUnavailableError
 from metrics.observation import Capability, Observation
 from metrics.parameters import Parameters
 
+_log = logging.getLogger(f"iace.{__name__}")
+
 
 class ProgramPlant(Plant):
     """One or several programs. Their parameters can be read and set while no KPI can."""
@@ -17,6 +20,7 @@ class ProgramPlant(Plant):
     def __init__(self, kpis: KpiSource, declared: DeclaredParameters) -> None:
         self.kpis = kpis
         self.declared = declared
+        self._logged: dict[str, str] = {}
 
     @property
     def info(self) -> PlantInfo:
@@ -49,6 +53,7 @@ class ProgramPlant(Plant):
         if not observations:
             return observations
         parameters = self.declared.read() or None
+        self._log_unreadable()
         return [replace(observation, parameters=parameters) for observation in observations]
 
     def next_tick_in_s(self) -> float:
@@ -68,3 +73,11 @@ class ProgramPlant(Plant):
         """Close the connections; the programs are left as they are."""
         self.declared.close()
         self.kpis.close()
+
+    def _log_unreadable(self) -> None:
+        """Log once why a parameter cannot be read, with the output of its command."""
+        problems = self.declared.unreadable
+        for name, problem in problems.items():
+            if self._logged.get(name) != str(problem):
+                _log.warning("%s", problem.private_text)
+        self._logged = {name: str(problem) for name, problem in problems.items()}

@@ -11,10 +11,11 @@ _BEFORE_SECRET = re.compile(rf"-[apuwPW]|--user|[\w-]*(?:{_NAMES})[\w-]*:?", re.
 _SECRET_PARTS = (
     re.compile(r"^(?:.*://)?[^:/]*:([^/].*)@"),  # of a URL
     re.compile(rf"(?:{_NAMES})[\w-]*[\"']?[=:][\"']?([^&;\"']+)", re.IGNORECASE),
-    re.compile(r"^-[apPW](.+)"),
+    re.compile(r"^-(?:[apPW]|u[^:]*:)(.+)"),
     re.compile(r"^(?=.*\d)(?=.*[A-Za-z])([^/=:-][^/=]{7,})$"),  # it has no name, and looks like one
 )
 _QUOTED_SECRET = re.compile(rf"(?:{_NAMES})\w*\s*=?\s*'([^']+)'", re.IGNORECASE)
+_SPACED_SECRET = re.compile(rf"(?:{_NAMES})\w*\s+=\s*(\S+)", re.IGNORECASE)
 _PORT = re.compile(r"\d{1,5}")
 
 
@@ -38,4 +39,4 @@ def _secrets_in(arguments: Sequence[str]) -> Iterator[str]:
     for word in words:
         yield from (secret for pattern in _SECRET_PARTS for secret in pattern.findall(word))
     for argument in arguments:
-        yield from _QUOTED_SECRET.findall(argument)
+        yield from (*_QUOTED_SECRET.findall(argument), *_SPACED_SECRET.findall(argument))

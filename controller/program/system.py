@@ -99,8 +99,8 @@ class ProgramSystem(HttpSystem):
         del epoch, phase
         return f"connected to {info.name}"
 
-    def check_plant(self) -> str:
+    def check_plant(self, data_dir: Path | None = None) -> str:
         """Check that each declared KPI and parameter can be read."""
         from controller.program.doctor import check_program
 
-        return check_program(self.config, self.make_plant(PlantOptions(VirtualClock())))
+        return check_program(self.config, self.make_plant(PlantOptions(VirtualClock(), data_dir=data_dir)))

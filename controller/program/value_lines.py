@@ -29,8 +29,8 @@ def span_in_file(line: str, content: str, path: Path) -> tuple[int, int]:
         raise ParameterError(f'{path} lacks its line: write the line "{line}" into it, with the present value')
     if len(similar) > 1:
         raise ParameterError(
-            f'{path} has "{line}" in the lines {", ".join(numbers)}: remove all but one, or end one with a comment, '
-            "and add that to set.line"
+            f'{path} has "{line}" in the lines {", ".join(numbers)}: remove all but one, or move that '
+            "one to a file of its own"
         )
     comment = _COMMENT if path.suffix == ".py" else _COMMENT + _SLASHES
     whole = re.compile(rf"{_START}{before}([^\s#]+?){after}[ \t]*(?:{comment})?[ \t]*\r?$", re.MULTILINE)
@@ -55,7 +55,7 @@ def value_in_output(line: str | None, output: str) -> str:
             raise ParameterError("expected only the value, or a name and the value; for any other form, set get.line")
         return match["value"]
     before, after = _patterns(line)
-    pattern = rf"{_START}{before}([^\s#]+?(?: [A-Za-z]+)??){after or r'[ \t]*(?:#.*)?\r?$'}"
+    pattern = rf"{_START}{before}([^\s#]+?(?: [A-Za-z]+)??){after or r'(?:[ \t]+[#(\[{].*)?[ \t]*\r?$'}"
     values = set(re.findall(pattern, output, re.MULTILINE))
     if len(values) != 1:
         raise ParameterError(f'expected the line "{line}" once, got {len(values)} such lines')

@@ -28,26 +28,27 @@ class ValueTexts:
         self._table = table
         self._notation = table.notation
         self._low, self._high = table.range_of("")
-        self.shows_base_unit = self._notation.unit.lower().endswith("ib")  # IACE itself writes these as bytes
+        self.shows_base_unit = self._is_written_bare
 
     def value(self, text: str) -> float:
         """The value of a text in a file or in the output of a command."""
-        notation = self._notation
+        notation, units = self._notation, self._table.units
         try:
             value = notation.value(text)
         except ValueError as error:
-            kind = (
-                "a number without a unit, as in min and max" if not notation.unit else f"a value like {self._example}"
-            )
-            raise ParameterError(
-                f"expected {f'one of {", ".join(notation.words)}' if notation.words else kind}"
-            ) from error
+            raise ParameterError(f"expected {self._expected}") from error
         if not notation.unit or not value:
             return value
         number, unit = split_unit(text)
-        if unit and self._is_letter(unit) == self._is_letter(notation.unit):
+        if unit and self._is_written_bare and not units:
+            raise ParameterError(
+                f"the value has a unit, and IACE writes {notation.unit} as bytes: give min and max in {unit}, or "
+                "declare units = { B = 1 } if the program takes bytes"
+            )
+        is_letter = self._is_letter(notation.unit)
+        if unit and self._is_letter(unit) == is_letter and not (is_letter and units and unit != notation.unit):
             return value
-        if not unit and not self._table.units and not self._is_letter(notation.unit):
+        if not unit and not units and not is_letter:
             self._require_one_meaning(number)
         return self._of_bare(number * (self._worth(unit) if unit else 1.0))
 
@@ -55,23 +56,25 @@ class ValueTexts:
         """The value of a query, which gives bytes or seconds."""
         return self._of_bare(number) if self._is_letter(self._notation.unit) else number
 
-    def text(self, value: float, owners_texts: Iterable[str] = ()) -> str:
-        """A value for the program. It is spelled as the owner did, if one of these texts has it."""
+    def text(
+        self, value: float, owners_texts: Iterable[str] = (), stored: str | None = None, *, is_step: bool = False
+    ) -> str:
+        """A value for the program, in the owner's spelling if there is one. `stored` is its file's."""
         for text in owners_texts:
             with suppress(ParameterError):
                 if self.value(text) == value:
                     return text
-        notation, highest = self._notation, self._table.max
-        if self._is_letter(notation.unit) and isinstance(highest, str) and value <= self._high:
-            # A program that counts in thousands would take 4096m for more than 4g.
-            number, unit = split_unit(highest)
-            powers = math.log(notation.value(f"1{unit}") / notation.unit_size, 1024)
-            if value / notation.unit_size > number * 1000 ** round(powers):
-                return highest.replace(" ", "")
+        notation = self._notation
         text = notation.argument(value)
-        if notation.unit and self._table.units and not split_unit(text)[1]:
+        if not notation.unit:
+            return text
+        number, unit = split_unit(stored or "0")
+        is_converted = split_unit(text)[1] != notation.unit and (
+            self._is_letter(notation.unit) or not split_unit(text)[1]
+        )
+        if (number and not unit) or (is_converted and self._table.units):  # such a file may take no unit at all
             return f"{value / notation.unit_size * self._worth(notation.unit):.15g}"
-        return text
+        return self._within_range(value) or text if is_step else text
 
     def is_worth_keeping(self, text: str) -> bool:
         """Whether a command should get this text again, instead of IACE's own for the same value."""
@@ -81,8 +84,33 @@ class ValueTexts:
         return notation == PLAIN or self._is_letter(notation.unit) or self._is_letter(split_unit(text)[1])
 
     @property
-    def _example(self) -> str:
-        return self._notation.text(self._high)
+    def _is_written_bare(self) -> bool:
+        return self._notation.unit.lower().endswith("ib")
+
+    @property
+    def _expected(self) -> str:
+        notation = self._notation
+        if notation.words:
+            return f"one of {', '.join(notation.words)}"
+        return (
+            f"a value like {notation.text(self._high)}"
+            if notation.unit
+            else "a number without a unit, as in min and max"
+        )
+
+    def _within_range(self, value: float) -> str:
+        """The text for a value near `max`; "" for any other. Where m is a million, 4096m would be more than 4g."""
+        notation, highest = self._notation, self._table.max
+        if not self._is_letter(notation.unit) or not isinstance(highest, str):
+            return ""
+        number, unit = split_unit(highest)
+        if not self._is_letter(unit) or unit == notation.unit:
+            return ""
+        if value == self._high and number.is_integer():
+            return f"{number:.0f}{unit}"
+        powers = _LETTERS.index(unit.lower()) - _LETTERS.index(notation.unit.lower())
+        count_max = number * (self._worth(unit) / self._worth(notation.unit) if self._table.units else 1000**powers)
+        return f"{math.floor(count_max)}{notation.unit}" if value / notation.unit_size > count_max else ""
 
     def _is_letter(self, unit: str) -> bool:
         return not self._notation.is_time and unit.lower() in _LETTERS

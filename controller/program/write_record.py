@@ -32,6 +32,11 @@ class UnseenWrite:
     has_succeeded: bool = False
     ended_s: float | None = None  # Unix time; None until its command is known to have ended
 
+    @property
+    def is_in_doubt(self) -> bool:
+        """Whether it is a step that has failed or has lost its controller."""
+        return self.is_step and not self.has_succeeded and self.value != self.replaced
+
 
 @dataclass(slots=True)
 class History:
@@ -40,7 +45,7 @@ class History:
     Attributes:
         owners_texts: how the owner has spelled values, the latest first.
         written: the text that IACE has written last.
-        latest_value: that of the latest command.
+        latest_value, step_value: those of the latest command, and of the latest step.
         before_reload: the text that the program may still run with, while the reload of `written` has not worked.
         unseen: oldest first.
         ended_s: the Unix time at which the latest command was known to have ended.
@@ -51,6 +56,7 @@ class History:
     owners_texts: list[str] = field(default_factory=list)
     written: str | None = None
     latest_value: float | None = None
+    step_value: float | None = None
     before_reload: str | None = None
     unseen: list[UnseenWrite] = field(default_factory=list)
     ended_s: float = 0.0
@@ -73,11 +79,14 @@ class WriteRecord:
         self._threads = threading.Lock()
 
     @contextmanager
-    def locked(self) -> Iterator[None]:
-        """Wait for any other reading or command, and load the history. Raises `NewerFormatError`."""
+    def locked(self, *, is_writing: bool = False) -> Iterator[None]:
+        """Wait for any other reading or command, and load the history. Raises `NewerFormatError`.
+
+        Only a write creates the file, since root may read in the data directory of another account.
+        """
         with self._threads:
             try:
-                self._open()
+                self._open(is_writing=is_writing)
                 yield
                 self.save()
             finally:
@@ -94,12 +103,13 @@ class WriteRecord:
                 os.fsync(self.lock)
                 self._stored = fields
 
-    def _open(self) -> None:
+    def _open(self, *, is_writing: bool) -> None:
         if self._path is None:
             return
         with suppress(OSError):
-            self._path.parent.mkdir(mode=0o700, exist_ok=True)
-            self.lock = os.open(self._path, os.O_RDWR | os.O_CREAT, 0o600)
+            if is_writing:
+                self._path.parent.mkdir(mode=0o700, exist_ok=True)
+            self.lock = os.open(self._path, os.O_RDWR | (os.O_CREAT if is_writing else 0), 0o600)
             fcntl.flock(self.lock, fcntl.LOCK_EX)
         if (fields := read_document(self._path, FILE_VERSION)) and fields != self._stored:
             self._stored = fields

@@ -1,7 +1,7 @@
 """The program of a small process that runs one command, and outlives the controller that has started it.
 
 It reads its job from standard input, and enforces the time limit. It writes the result to standard output for its
-controller, and to the file `result` for the next one. That file and `lock` stay locked until the command has ended.
+controller, and to the file `result` for the next one. That file and the `locks` are held until the command ends.
 
 A server that the command leaves behind inherits its output. A pipe would kill that server once nobody reads it, so the
 output goes to a file without a name, which this process keeps small for as long as anything writes to it.
@@ -38,7 +38,7 @@ def start(
 
     Args:
         job: has `arguments`, `timeout_s`, and whether that limit `kills_children`. It may have a text as `input`, and
-            the open files `lock`, `result` and `output`. The last gets `output_max_bytes`.
+            the open files `locks`, `result` and `output`. The last gets `output_max_bytes`.
         environment: that of the command.
         directory: its working directory, if that is not ours.
     """
@@ -47,7 +47,7 @@ def start(
         stdin=subprocess.PIPE,
         stdout=subprocess.PIPE,
         stderr=subprocess.DEVNULL,
-        pass_fds=[job[name] for name in ("lock", "result", "output") if job.get(name) is not None],
+        pass_fds=[*job.get("locks", ()), *filter(None, (job.get("result"), job.get("output")))],
         env=environment,
         cwd=directory,
         start_new_session=True,
@@ -124,8 +124,8 @@ def main() -> None:
     output = Output(job.get("output"), job.get("output_max_bytes", 0))
     result = _run(job, output)
     result |= {"schema_version": RESULT_VERSION, "output_file": job.get("output_file"), "timeout_s": job["timeout_s"]}
-    if job.get("lock") is not None:
-        os.close(job["lock"])
+    for lock in job.get("locks", ()):
+        os.close(lock)
     for file in filter(None, (job.get("result"), sys.stdout.fileno())):
         with suppress(OSError), os.fdopen(file, "w", encoding="utf-8") as stream:
             json.dump(result, stream)

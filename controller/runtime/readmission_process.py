@@ -26,6 +26,7 @@ RELEASED = b'%s, "schema_version": %d}' % (RELEASED_START, FILE_VERSION)
 CHECK_S = 1.0  # interval at which it checks that file, once its controller has ended
 ENDING_S = 3.0  # for which a killed controller may still hold its lock, after its pipe was closed
 RETRY_S = 5.0  # after a failed attempt
+DOUBLINGS_MAX = 7  # of that wait, if the message says that it `backs_off`
 GIVE_UP_S = 3600.0  # after the last time limit, since the load balancer seems to be gone
 GONE_S = 300.0  # for which nothing listens at the system's address, before that counts as more than a restart
 LOOK_S = 10.0  # between two checks of what is left, while nothing is due
@@ -68,6 +69,7 @@ class Undo:
         self._give_up_s = max(self.returns.values()) + GIVE_UP_S
         self._absent_since_s: float | None = None  # since when nothing has listened at the system's address
         self._idle_looks = 0
+        self._failures = 0  # in a row
         self._schedule(ended_s, retry_s=0.0)
 
     def step(self, now_s: float) -> None:
@@ -81,7 +83,7 @@ class Undo:
                 self._give_up(float("inf"))
             elif is_gone or self._is_removed():
                 self._give_up(now_s)  # the system may be back before a later time limit
-        self._schedule(now_s, retry_s=RETRY_S)
+        self._schedule(now_s, retry_s=RETRY_S * 2.0**self._failures if self._left.get("backs_off") else RETRY_S)
 
     def _schedule(self, now_s: float, *, retry_s: float) -> None:
         due_s = min(self.returns.values(), default=now_s)
@@ -102,6 +104,7 @@ class Undo:
 
     def _attempt(self, now_s: float) -> None:
         returns = self._call("function", now_s)
+        self._failures = min(self._failures + 1, DOUBLINGS_MAX) if returns is None else 0
         if returns is not None:
             self.returns = dict(returns)
 

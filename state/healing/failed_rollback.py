@@ -8,12 +8,14 @@ from state.machine import event_fields as ev
 
 FIRST_WAIT_S = 10.0  # it doubles with each attempt
 WAIT_MAX_S = 60.0
+COMMAND_WAIT_MAX_S = 900.0  # a command that fails may restart the program each time
 
 
 class RollbackRepeater:
     """Sends the `failed_rollback` of the durable state again; volatile. Times are by the controller's clock."""
 
-    def __init__(self) -> None:
+    def __init__(self, *, runs_commands: bool) -> None:
+        self._wait_max_s = COMMAND_WAIT_MAX_S if runs_commands else WAIT_MAX_S
         self._wait_s = FIRST_WAIT_S
         self._due_s: float | None = None
         self._was_accepted = False
@@ -34,7 +36,7 @@ class RollbackRepeater:
         if present is not None and rollback.applied_to(present) == present:
             draft.record(ev.RollbackCompleted, trial=trial.number)
         elif received_s >= self._due_s and draft.state.pause is None and not (present is None and self._was_accepted):
-            self._wait_s = min(2.0 * self._wait_s, WAIT_MAX_S)
+            self._wait_s = min(2.0 * self._wait_s, self._wait_max_s)
             self._due_s = received_s + self._wait_s
             draft.record(ev.RollbackRepeated, trial=trial.number, key=key, to=dict(trial.previous))
             draft.act(replace(rollback, is_forced=present is None))

@@ -36,7 +36,7 @@ class TrialGovernance(Trials):
         self._in_doubt = NO_DOUBT
         self._trial: Trial | None = None  # that has set them
         self._cadence = silence.Cadence(system.policy)
-        self._repeater = RollbackRepeater()
+        self._repeater = RollbackRepeater(runs_commands=self._policy.sets_singly)
         self._idle_ticks = 0
         self._awaits_approval = False  # in the latest tick
         self._refusal = ""  # the system's reason, if it has refused the latest step
@@ -291,7 +291,7 @@ class TrialGovernance(Trials):
         trial = OpenTrial(state.open_trial(), system.before.own_fall())
         system.delay.note_trial(baseline["violation"])
         self._trial = trial.journaled
-        self._repeater = RollbackRepeater()
+        self._repeater = RollbackRepeater(runs_commands=self._policy.sets_singly)
         self._idle_ticks = 0
         self._runner = TrialRunner(system, trial, state.healing)
         self._runner.begin(draft)

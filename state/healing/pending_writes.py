@@ -86,8 +86,8 @@ class PendingWrites:
         for write in self._writes:
             write.is_accepted |= write.key == key
 
-    def note_refusal(self, key: str) -> None:
-        """Drop a write that the system has refused."""
+    def drop(self, key: str) -> None:
+        """Drop a write that cannot land any more."""
         self._writes = [write for write in self._writes if write.key != key]
 
     def note_read_back(self) -> None:

@@ -538,7 +538,8 @@ class TrialRunner:
     ) -> None:
         """End the trial with its values, if the rules allow that; `replaced` says that others have set values."""
         measurements = self._measurements
-        if replaced and self._leaves_unproven_values:
+        # Who writes all parameters at once has adopted the trial's other values. Who sets a single one has not.
+        if replaced and self._policy.sets_singly and not self.strategy.is_final:
             other_writers.note_reset(draft, self._policy, self.writes.shown, self.trial.journaled)
             self.roll_back(draft, PARTLY_REPLACED)
             return
@@ -573,13 +574,6 @@ class TrialRunner:
         )
         if replaced:
             other_writers.note_reset(draft, self._policy, self.writes.shown, self.trial.journaled)
-
-    @property
-    def _leaves_unproven_values(self) -> bool:
-        """Whether others have set only some values. Who writes all parameters at once has adopted the rest."""
-        previous = self.trial.previous
-        has_own = any(value != previous[name] for name, value in self.writes.remaining_values().items())
-        return self._policy.sets_singly and not self.strategy.is_final and (has_own or self.writes.pending.is_in_doubt)
 
     def _late_effect(self, draft: Draft) -> dict[str, object]:
         """The field of the healing record that says how long the trial's values may act after its rollback."""

@@ -172,7 +172,7 @@ class HealedSystem:
         unseen_until_s = 0.0 if state.healing is None else state.healing.unseen_until_s
         resets = 0 if need.proposal else recent_resets(state, policy, now_s)
         checks = (
-            Check(tick.parameters is None, Guard.CAPABILITY, 0.0, 1.0),
+            Check(tick.parameters is None, "no_parameter" if policy.sets_singly else Guard.CAPABILITY, 0.0, 1.0),
             Check(forbidden_by is not None, forbidden_by or "", 0.0, 1.0),
             Check(now_s < unseen_until_s, "unseen_change", now_s, unseen_until_s),
             Check(tick.in_doubt.concern(tick.parameters or ()), "write_in_doubt", 1.0, 0.0),

@@ -54,6 +54,7 @@ class Writes:
         self.is_running = False
         self.may_have_landed = False
         self._verify_s = policy.verify_s
+        self._sets_singly = policy.sets_singly
         self._trial = trial
         self._replies = Replies()
         self._answered: set[str] = set()
@@ -86,6 +87,8 @@ class Writes:
     def note_restart(self) -> None:
         """Expect the writes that an earlier connection may have sent."""
         trial = self._trial.journaled
+        if self._sets_singly:  # the record of each parameter knows better, and `note_doubt` says what is left
+            return
         if self.pending.is_late or not trial.applied:
             self.pending.note_restart()
         if not trial.applied:
@@ -120,12 +123,14 @@ class Writes:
             self.unanswered_step_back = ""
             self.pending.note_acceptance(key)
         elif replied.reply is Reply.REFUSED:
-            self.pending.note_refusal(key)
+            self.pending.drop(key)
         if replied.around_step is not None:
             # So a person's change is taken for the system's rounding only if it falls between these two readings.
             before, after = replied.around_step
             self._note_first_values(before, is_after_step=False)
             self._note_first_values(after, is_after_step=True)
+            if key != (self._trial.journaled.rollback_key or key) and before != after:
+                self.pending.drop(key)  # it has shown, and no tick will see it before the rollback
         if replied.reply is Reply.REFUSED and key == self._trial.journaled.key:
             # Whoever sees a step fail may make it by hand, so no later value counts as its rounding.
             shown = {} if replied.around_step is None else self._altered

@@ -12,7 +12,7 @@ from unittest import mock
 
 from controller.config import loader
 from controller.config.policies import assessor, governor_settings
-from controller.program import parameter as parameter_module, parameters as parameters_module
+from controller.program import parameter as parameter_module, parameters as parameters_module, writing
 from controller.program.commands import Commands
 from controller.program.errors import ParameterError
 from controller.program.parameter import Parameter
@@ -73,7 +73,7 @@ class ScriptedProgram(KpiSource):
         name = command.arguments[1]
         return f"{self.values[name]}{'m' if name == 'cache' else ''}"
 
-    def set(self, command, _lock):
+    def set(self, command, _locks):
         is_reload = command.arguments[0] == "reload"
         effect = self.reload if is_reload else partial(self.values.update, workers=int(command.arguments[1]))
         outcome = self.outcomes.pop(0) if self.outcomes else ""
@@ -115,6 +115,7 @@ class GovernedScripts(LoopStage):
             mock.patch.object(Commands, "read", staticmethod(program.get)),
             mock.patch.object(Commands, "change", staticmethod(program.set)),
             mock.patch.object(parameter_module, "time", clock),
+            mock.patch.object(writing, "time", clock),
             mock.patch.object(parameters_module, "in_thread", self._in_virtual_time),
             mock.patch.object(parameters_module, "wait"),
         ):
@@ -147,12 +148,12 @@ class GovernedScripts(LoopStage):
     def _start(self, plant, state=None):
         super()._start(plant if state is None else self._new_plant(state.names_on_trial), state)
 
-    def _in_virtual_time(self, work, *values):
+    def _in_virtual_time(self, work, *values, **named):
         future = Future()
 
         def run():
             with suppress(Crash):
-                future.set_result(work(*values))
+                future.set_result(work(*values, **named))
             self.has_crashed |= not future.done()
 
         if len(values) == 1:  # a reading

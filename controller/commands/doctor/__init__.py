@@ -5,8 +5,10 @@ and says so.
 """
 
 import argparse
+import os
 from collections.abc import Callable, Container, Mapping
 from contextlib import closing, suppress
+from pathlib import Path
 
 from controller.balancers.kind import MissingLogError
 from controller.commands.client import client_of, show
@@ -97,14 +99,14 @@ def run_check(doctor: Doctor, name: str, failed: Container[str] = ()) -> dict[st
     return result | {"standing": "ok", "text": text, "mend": ". ".join(advice)}
 
 
-def _check_plant(config: Config) -> str:
+def _check_plant(config: Config, data_dir: Path) -> str:
     """Make the check of the kind of system that answers; without an answer, the likely kind says what to do."""
     config = presumed(config)
     if config.may_be_program:
         timeout_s = config.plant.connect_s
         with suppress(PlantError, NotPermittedError), closing(make_plant(config, VirtualClock())) as plant:
             config = identified(config, plant.connect(timeout_s).system)
-    return system_of(config).check_plant()
+    return system_of(config).check_plant(data_dir if os.access(data_dir, os.R_OK | os.X_OK) else None)
 
 
 def governed_plant(client: ApiClient) -> dict[str, dict[str, object]]:
@@ -134,7 +136,7 @@ CHECKS: Mapping[str, tuple[Callable[[Doctor], str], *tuple[str, ...]]] = {
     "permissions": (own_checks.check_permissions,),
     "stores": (own_checks.check_stores,),
     "journal": (lambda doctor: shared_journal(doctor.config),),
-    "plant": (lambda doctor: _check_plant(doctor.config),),
+    "plant": (lambda doctor: _check_plant(doctor.config, doctor.options.data_dir),),
     "api": (own_checks.check_api,),
     "tokens": (own_checks.check_tokens,),
     "notify": (own_checks.check_notify,),

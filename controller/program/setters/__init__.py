@@ -2,6 +2,8 @@
 
 from typing import Protocol
 
+from controller.program.commands import Command
+
 
 class Setter(Protocol):
     """One parameter's way to its program. Values are texts, as the program knows them. Raises `ParameterError`."""
@@ -11,8 +13,8 @@ class Setter(Protocol):
         """What it changes. Two configurations that change the same thing have the same."""
         ...
 
-    def write(self, text: str, timeout_s: float, lock: int | None) -> str:
-        """Set a value, and return what the program has said. `lock` is as for `Commands.change`."""
+    def command(self, text: str, timeout_s: float) -> Command:
+        """The command that puts a value into force, once that is stored; it has no arguments if none is needed."""
         ...
 
     def stored(self) -> str | None:
@@ -24,5 +26,5 @@ class Setter(Protocol):
         ...
 
     def obstacle(self) -> str:
-        """Why `write` would fail, as far as that shows without a change; "" if nothing does."""
+        """Why a write would fail, as far as that shows without a change; "" if nothing does."""
         ...

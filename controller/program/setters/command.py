@@ -18,11 +18,11 @@ class CommandSetter(NamedTuple):
         """The command with its input."""
         return json.dumps([*self.commands.resolved(self.settings.command), self.settings.input])
 
-    def write(self, text: str, timeout_s: float, lock: int | None) -> str:
-        """Run the command, and return its output."""
+    def command(self, text: str, timeout_s: float) -> Command:
+        """The command with this value."""
         arguments = [word.replace(VALUE, text) for word in self.settings.command]
         line = self.settings.input and self.settings.input.replace(VALUE, text)
-        return self.commands.change(Command(arguments, timeout_s, line), lock)
+        return Command(arguments, timeout_s, line)
 
     def stored(self) -> None:
         """A command stores nothing."""

@@ -3,7 +3,6 @@
 import os
 import threading
 import time
-from collections import defaultdict
 from pathlib import Path
 from typing import NamedTuple
 
@@ -16,8 +15,7 @@ from controller.program.value_lines import span_in_file
 
 ATTEMPTS = 20  # while others write the file
 RETRY_S = 0.1
-# Two groups of parameters may have the same restart script, which must not run twice at once.
-_reloads: defaultdict[tuple[str, ...], threading.Lock] = defaultdict(threading.Lock)
+_files = threading.Lock()  # two groups of parameters may have the same file
 
 
 class FileSetter(NamedTuple):
@@ -31,12 +29,10 @@ class FileSetter(NamedTuple):
         """The file and the line."""
         return f"{self._path} {''.join((self.settings.line or '').split())}"
 
-    def write(self, text: str, timeout_s: float, lock: int | None) -> str:
-        """Replace the value, and reload."""
-        reload = self.settings.reload
-        with _reloads[reload]:
-            self.store(text)
-            return self.commands.change(Command(reload, timeout_s), lock) if reload else ""
+    def command(self, text: str, timeout_s: float) -> Command:
+        """The reload."""
+        del text
+        return Command(self.settings.reload, timeout_s)
 
     def stored(self) -> str:
         """The value in the file."""
@@ -51,7 +47,8 @@ class FileSetter(NamedTuple):
             if file.text[start:end] != earlier:
                 break
             try:
-                return file.change(file.text[:start] + text + file.text[end:])
+                with _files:
+                    return file.change(file.text[:start] + text + file.text[end:], is_watched=not self.settings.reload)
             except FileChangedError:
                 time.sleep(RETRY_S)
             except OSError as error:

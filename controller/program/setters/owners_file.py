@@ -1,7 +1,7 @@
 """Changes a program's file of settings, which keeps its owner, group, mode, attributes and links.
 
-It is replaced atomically if the new file can get all of these. The shipped unit forbids `chown`, and a file that is
-mounted into a container cannot be replaced, so otherwise it is written in place.
+It is written in place: the shipped unit forbids `chown`, and a container that has mounted the file would never see a
+replacement. A program that watches its file could read it meanwhile, so that one is replaced if nothing is lost by it.
 """
 
 import errno
@@ -33,14 +33,15 @@ class OwnersFile(WatchedFile):
         """All that it has."""
         return self._text
 
-    def change(self, text: str) -> None:
+    def change(self, text: str, *, is_watched: bool) -> None:
         """Give it another text; raises `FileChangedError` or `OSError`."""
         if text == self._text:
             return
-        try:
-            self._replace(text)
-        except OSError:
-            self._overwrite(text.encode(errors=self.errors))
+        if is_watched or not os.access(self._path, os.W_OK):
+            with suppress(OSError):
+                self._replace(text)
+                return
+        self._overwrite(text.encode(errors=self.errors))
 
     def _check_replacement(self, new: Path) -> None:
         status = self._path.stat()

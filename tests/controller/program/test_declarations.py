@@ -122,3 +122,21 @@ def test_defaults_follow_the_scrapes_and_settings_stay(tmp_path):
     assert (
         healing_policy(paced(load(tmp_path, f"{HEAD}choices = [2, 4]\n{SETTER}"), 1.0, {"wait": 60})).delay_factor == 1
     )
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        'set = { command = ["set", "sesame", "{value}"], input = "AUTH sesame" }\nget.command = ["get -a sesame"]',
+        'set.command = ["PASSWORD=sesame", "{value}"]\nget.query = "size"\n[plant.headers]\nAuthorization = "sesame"',
+        'set = ["set", "-a", "sesame"]',
+        'set = { command = ["set"], input = ["AUTH sesame"] }',
+        f'{SETTER}\n[plant.headers]\nX-Key = ["sesame"]',
+    ],
+)
+def test_neither_the_shown_settings_nor_their_refusal_has_a_password(tmp_path, text):
+    try:
+        shown = loader.effective(load(tmp_path, f"{HEAD}choices = [2, 4]\n{text}"))
+    except ConfigInvalidError as refusal:
+        shown = str(refusal)
+    assert "sesame" not in shown

@@ -54,7 +54,7 @@ def declared(directory, **tables):
 def in_file(directory, reload=LOG_RELOAD, get=None, **more):
     if not (file := directory / "app.conf").exists():
         file.write_bytes(CONTENT)
-    setter = {"file": str(file), "line": "size = {value}", "reload": python(reload), **more}
+    setter = {"file": str(file), "line": "size = {value}", "reload": python(reload) if reload else [], **more}
     return declared(directory, size={"set": setter, "get": get or {}})
 
 
@@ -92,8 +92,9 @@ def is_alive(process_id):
 # --- files
 
 
+@pytest.mark.parametrize("is_watched", [False, True])
 @pytest.mark.parametrize("peculiarity", ["symbolic link", "hard link", "ACL", "default ACL", "other owner"])
-def test_a_file_keeps_all_but_the_value(tmp_path, peculiarity):
+def test_a_file_keeps_all_but_the_value(tmp_path, peculiarity, is_watched):
     """Another process restores the owner's own text, and an unchanged value causes no reload."""
     real, named = tmp_path / "real.conf", tmp_path / "app.conf"
     real.write_bytes(CONTENT)
@@ -114,12 +115,13 @@ def test_a_file_keeps_all_but_the_value(tmp_path, peculiarity):
         attributes = {name: os.getxattr(real, name) for name in os.listxattr(real)}
         return stat.S_IMODE(status.st_mode), status.st_uid, status.st_gid, attributes
 
-    before = metadata()
+    before, reload = metadata(), "" if is_watched else LOG_RELOAD
+    (tmp_path / "reloads").touch()
     for _ in range(2):
-        assert step(in_file(tmp_path), 4, 9).reply is Reply.APPLIED
+        assert step(in_file(tmp_path, reload), 4, 9).reply is Reply.APPLIED
     assert (real.read_bytes(), metadata()) == (CONTENT.replace(b"=04", b"=9"), before)
-    roll_back(in_file(tmp_path), 9, 4)
-    assert (real.read_bytes(), metadata(), (tmp_path / "reloads").read_text()) == (CONTENT, before, "9 04 ")
+    roll_back(in_file(tmp_path, reload), 9, 4)
+    assert (real.read_bytes(), metadata(), (tmp_path / "reloads").read_text()) == (CONTENT, before, reload and "9 04 ")
     assert sorted(path.name for path in tmp_path.iterdir()) == ["app.conf", "real.conf", "records", "reloads"]
 
 
@@ -164,6 +166,41 @@ def test_a_rollback_writes_only_what_the_trial_has_changed(tmp_path):
     assert ((tmp_path / "live").read_text(), list(tmp_path.glob("set-*"))) == ("2\n", [])
 
 
+def test_a_file_that_a_container_has_mounted_is_not_replaced(tmp_path):
+    """The container would keep the old one, as this open file does."""
+    parameters = in_file(tmp_path)
+    with (tmp_path / "app.conf").open("rb") as mounted:
+        step(parameters, 4, 12)
+        assert mounted.read() == CONTENT.replace(b"=04", b"=12")
+
+
+def test_parameters_with_the_same_reload_share_one_run(tmp_path):
+    """The program never starts with only a part of a step."""
+    (file := tmp_path / "app.conf").write_text("a 1\nb 2\n")
+    setter = {"file": str(file), "reload": ["sh", "-c", "cat app.conf >>starts"]}
+    parameters = declared(tmp_path, **{name: {"set": setter | {"line": f"{name} {{value}}"}} for name in "ab"})
+    parameters.start(ApplyParameters("key", Parameters.of({"a": 3, "b": 4}), ({"a": 1, "b": 2},)), is_step=True)
+    assert (reply_of(parameters).reply, (tmp_path / "starts").read_text()) == (Reply.APPLIED, "a 3\nb 4\n")
+
+
+def test_a_persons_value_stays_although_it_cannot_be_read_any_more(tmp_path):
+    parameters = declared(tmp_path, size=by_script(tmp_path, "touch set"))
+    assert parameters.read(math.inf) == {"size": 4}
+    (tmp_path / "live").unlink()
+    assert (roll_back(parameters, 9, 2).reply, (tmp_path / "set").exists()) == (Reply.APPLIED, False)
+
+
+@pytest.mark.parametrize(("shown", "is_mended"), [(9, True), (12, False)])
+def test_new_commands_stand_in_only_if_they_show_the_trials_value(tmp_path, shown, is_mended):
+    """Otherwise they may be for another program, and its value would verify the rollback."""
+    former = declared(tmp_path, size=by_script(tmp_path, "echo $1 >live"))
+    step(former, 4, 9)
+    (tmp_path / "live").unlink()
+    new = declared(tmp_path, size={"get": {"command": ["echo", str(shown)]}, "set": {"command": ["true", "{value}"]}})
+    parameters = DeclaredParameters(new.declared.values(), former.declared.values(), lambda: frozenset({"size"}))
+    assert [parameters.read(math.inf) for _ in range(2)] == [{}, {"size": 9} if is_mended else {}]
+
+
 def test_a_missing_file_says_what_to_write(tmp_path):
     parameters = declared(tmp_path, size={"set": {"file": str(tmp_path / "app.conf"), "line": "size = {value}"}})
     assert parameters.read(math.inf) == {}
@@ -172,7 +209,11 @@ def test_a_missing_file_says_what_to_write(tmp_path):
 
 @pytest.mark.parametrize(
     ("drop_in", "obstacle"),
-    [("", "add ReadWritePaths="), ("ReadWritePaths=-{}", "nobody, the account"), ("ReadWritePaths={}\nUser=root", "")],
+    [
+        ("", "add ReadWritePaths="),
+        ("ReadWritePaths=-{}", "nobody, the account"),
+        ("ReadWritePaths=/a \\\n {}\nUser=root", ""),
+    ],
 )
 def test_the_doctor_knows_what_the_installed_unit_may_write(tmp_path, monkeypatch, drop_in, obstacle):
     """A file that the unit's settings do not name is none of its business."""
@@ -333,6 +374,8 @@ def test_only_the_log_has_the_output_and_not_even_that_a_password(tmp_path, capl
         ["https://db/set?api_key=sesame&size=9"],
         ["app:sesame@tcp(db:3306)/shop"],
         ["AUTH sesame"],
+        ["-uapp:sesame"],
+        ["password = sesame"],
         ['{"token":"sesame"}'],
     ],
 )

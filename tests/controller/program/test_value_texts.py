@@ -56,6 +56,7 @@ def test_a_line_with_another_meaning_is_refused(content, problem):
         ("size:7", None),
         ("max-size\n7\n", None),
         ("Min: 1\nSize:  7\nMax: 9", "Size: {value}"),
+        ("MaxHeapSize = 7 (0.0MB)", "MaxHeapSize = {value}"),
         ("min_size|1|1|yes\nsize|7|20|yes", "size|{value}|"),
     ],
 )
@@ -97,11 +98,15 @@ def test_other_output_is_no_value(output, line):
         (texts("100m", "2000m", m=0.001), "0.3", "300m"),
         (texts("128Mi", "2Gi", G=10**9), "1G", "1000000000"),
         (texts("256m", "4g"), "1g", "1024m"),
-        (texts("256m", "4g"), "4001m", "4g"),
+        (texts("256m", "4g"), "4001m", "4000m"),
+        (texts("256m", "4g"), "4096m", "4g"),
+        (texts("256m", "1.5g"), "1536m", "1500m"),
+        (texts("256m", "4g", m=2**20), "4001m", "4001m"),
+        (texts("16m", "2g", m=10**6), "1g", "1000m"),
     ],
 )
 def test_a_value_with_one_meaning_is_converted(declaration, shown, written):
-    assert declaration.text(declaration.value(shown)) == written
+    assert declaration.text(declaration.value(shown), is_step=True) == written
 
 
 @pytest.mark.parametrize(
@@ -112,6 +117,7 @@ def test_a_value_with_one_meaning_is_converted(declaration, shown, written):
         (texts("16MB", "1GB"), "64m", "units = { m = 1048576 }"),
         (texts("1s", "2h"), "5000", "units = { ms = 1 }"),
         (texts("64kB", "1GB"), "65536", "units = { kB = 1 }"),
+        (texts("1MiB", "64MiB"), "4MB", "give min and max in MB"),
         (texts(1, 99), "2*cores", "a number without a unit"),
     ],
 )
@@ -119,3 +125,9 @@ def test_a_value_with_two_meanings_says_what_to_declare(declaration, shown, reme
     with pytest.raises(ParameterError) as refusal:
         declaration.value(shown)
     assert remedy in str(refusal.value)
+
+
+def test_a_file_without_a_unit_gets_none():
+    """Its program may take none."""
+    assert texts("5s", "120s").text(45.0, stored="30") == "45"
+    assert texts("1s", "2h", ms=1).text(7.0, stored="5000") == "7000"

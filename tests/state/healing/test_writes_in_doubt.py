@@ -8,6 +8,7 @@ from hypothesis import given, settings, strategies as st
 from scripted_program import CONTENT, MEGABYTE, GovernedScripts
 
 from state.action import Pause, TryParameters
+from state.healing.runner import PARTLY_REPLACED
 from state.machine.event import EventKind as E
 
 OUTCOMES = st.lists(st.sampled_from(("", "", "slow", "late", "failed", "failed late", "orphaned")), max_size=8)
@@ -58,10 +59,12 @@ def test_no_unproven_value_stays(outcomes, hazards, has_get):
                 stage.command(Pause(3600.0))
             stage.tick()
             for event in stage.events[seen:]:
-                if event.kind is E.TRIAL_KEPT and not event.data["replaced"]:
+                if event.kind is E.TRIAL_KEPT:
+                    assert not event.data["replaced"]
                     proven = {**proven, **kept_values(trial)}
-                elif event.kind is E.TRIAL_KEPT:
-                    assert "edited" in hazards.values(), f"{trial} was taken for somebody else's"
+                elif event.data.get("reason") == PARTLY_REPLACED:
+                    # A failed rollback may take effect in the next trial, and then looks like a reset.
+                    assert {"edited", "failed late", "orphaned"} & {*hazards.values(), *outcomes}, f"{trial} is its own"
                 elif event.kind in (E.TRIAL_ROLLED_BACK, E.ROLLBACK_COMPLETED):
                     assert program.values == proven, "a rollback is called verified"
             if second > 310 and not (stage.state.unverified_trials or program.due):
@@ -103,11 +106,32 @@ def test_an_edit_of_another_parameter_ends_a_trial_without_its_values(stage):
     assert stage.program.values == {"workers": 10, "cache": 3072}
 
 
+def test_a_live_change_during_a_trial_takes_its_value_out_of_the_file(stage):
+    """Otherwise that would return with the next restart. The program keeps what the person has set."""
+    stage.command(TryParameters({"cache": "2g"}))
+    stage.until(E.TRIAL_APPLIED)
+    stage.program.values["cache"] = 700
+    stage.until(E.TRIAL_ROLLED_BACK)
+    assert (stage.program.values["cache"], stage.program.file.read_bytes()) == (700, CONTENT.format("1g").encode())
+
+
+def test_a_rollback_fails_while_the_file_has_the_trials_value(stage):
+    """That holds even if the program runs with the owner's."""
+    stage.command(TryParameters({"cache": "2g"}))
+    stage.until(E.TRIAL_APPLIED)
+    stage.program.file.write_bytes(CONTENT.format("2048m").encode() * 2)
+    stage.program.values["cache"] = 1024
+    assert "in the lines 2, 4" in stage.until(E.ROLLBACK_FAILED).data["reason"]
+    stage.program.file.write_bytes(CONTENT.format("2048m").encode())
+    stage.until(E.ROLLBACK_COMPLETED)
+    assert stage.program.file.read_bytes() == CONTENT.format("1g").encode()
+
+
 def test_a_pause_during_a_slow_command_is_followed_by_the_rollback(stage):
     """The rollback waits for the command, and nothing else does."""
     stage.program.outcomes = ["slow"]
     stage.command(TryParameters({"cache": "2g"}))
     assert stage.until(E.TRIAL_STARTED).data["to"]["cache"] == 2048 * MEGABYTE
     assert stage.command(Pause(600.0)).accepted
-    stage.until(E.TRIAL_ROLLED_BACK)
+    stage.until(E.TRIAL_ROLLED_BACK, 40)
     assert (stage.program.outcomes, stage.program.file.read_bytes()) == ([], CONTENT.format("1g").encode())
