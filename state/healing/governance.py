@@ -62,7 +62,8 @@ class TrialGovernance(Trials):
     def replied(self, draft: Draft, replied: Replied) -> None:
         """Handle the system's reply to a change of parameters."""
         trial = draft.state.trial or draft.state.failed_rollback
-        if trial is None or replied.key not in (trial.key, trial.rollback_key):
+        is_latest = trial is not None and replied.key in (trial.key, trial.rollback_key)
+        if replied.around_step is not None and not is_latest:
             return  # its command has outlasted a further decision
         draft.record(REPLY_EVENTS[replied.reply], key=replied.key, reason=replied.reason or None)
         with self._open_trial(draft) as runner:

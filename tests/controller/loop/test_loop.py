@@ -55,12 +55,14 @@ class Scene:
                 joining_changes=nullcontext,
                 share_work=lambda *_: None,
                 info=SimpleNamespace(interval_s=1.0),
+                writer=None,
             ),
             clock=clock,
             assessor=SimpleNamespace(assess_nodes=self.assess_nodes, assess=self.assess),
             governor=self.stage.governor,
             journal=self.journal,
             effector=SimpleNamespace(
+                late_replies=list,
                 carry_out_together=lambda actions, send: list(map(send, actions)),
                 carry_out=self.carry_out,
                 keep_trial=lambda: None,
@@ -204,7 +206,7 @@ def test_faults_of_phase_iii_are_not_reported_as_anomalies(published):
 )
 def test_parameters_are_kept_once_the_plant_has_answered(error, requests):
     """A plant that does not answer is asked again; any answer is final."""
-    plant = Mock(parameters=Parameters, keep_trial=Mock(side_effect=error))
+    plant = Mock(writer=None, parameters=Parameters, keep_trial=Mock(side_effect=error))
     executor = ActionExecutor(plant, SystemClock(), run_id="run", epoch=1)
     executor.keep_trial()
     assert not plant.keep_trial.called

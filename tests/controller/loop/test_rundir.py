@@ -125,7 +125,7 @@ def cleared(tmp_path, plant, *events):
 
 def test_changes_are_undone(tmp_path):
     """A fault is ended and its node restored, each with its own key; a trial ends with the last good parameters."""
-    plant = Mock()
+    plant = Mock(writer=None)
     plant.parameters.return_value = Parameters.of(CHANGE["to"])
     after = cleared(tmp_path, plant, *PASSED, DISSONANCE, TRIAL)
     assert plant.mock_calls == [
@@ -141,7 +141,7 @@ def test_changes_are_undone(tmp_path):
 @pytest.mark.parametrize("name", ["alpha", "lambda2"])
 def test_a_value_that_was_set_after_the_crash_stays(tmp_path, name):
     """The rest of the trial is undone."""
-    plant = Mock()
+    plant = Mock(writer=None)
     plant.parameters.return_value = Parameters.of(CHANGE["to"] | {name: 0.9})
     after = cleared(tmp_path, plant, *PASSED, TRIAL)
     assert plant.apply.call_args.args == (Parameters.of(LAMBDAS | {name: 0.9}),)
@@ -150,14 +150,14 @@ def test_a_value_that_was_set_after_the_crash_stays(tmp_path, name):
 
 def test_parameters_that_cannot_be_read_are_not_overwritten(tmp_path):
     """The next run tries again."""
-    plant = Mock(parameters=Mock(side_effect=PlantUnavailableError("no answer")))
+    plant = Mock(writer=None, parameters=Mock(side_effect=PlantUnavailableError("no answer")))
     assert not cleared(tmp_path, plant, *PASSED, TRIAL).complete
     assert not plant.apply.called
 
 
 def test_a_step_that_has_just_broken_the_plant_is_taken_back_unread(tmp_path):
     """A plant that cannot report its parameters may still take a write."""
-    plant = Mock(parameters=Mock(side_effect=PlantUnavailableError("no answer")))
+    plant = Mock(writer=None, parameters=Mock(side_effect=PlantUnavailableError("no answer")))
     recent = Event(TRIAL.kind, TRIAL.at_s, {**TRIAL.data, "sent_clock_s": time.time()})
     assert cleared(tmp_path, plant, *PASSED, recent).complete
     assert plant.apply.call_args.args == (Parameters.of(LAMBDAS),)

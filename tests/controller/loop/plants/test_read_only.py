@@ -48,4 +48,5 @@ def test_a_dry_run_reads_and_changes_nothing():
 def test_every_plant_call_is_classified():
     """Every method of the interface is either read-only or an action."""
     calls = {name for name in dir(Plant) if not name.startswith("_")}
-    assert calls == {*READING, *CHANGING, *PASSED_ON, "joining_changes", "share_work", "raise_shares"}
+    assert calls == {*READING, *CHANGING, *PASSED_ON, "joining_changes", "share_work", "raise_shares", "writer"}
+    assert ReadOnlyPlant(Mock()).writer is None
