@@ -17,6 +17,7 @@ from state.action import ApplyParameters
 
 SHOWN_WITHIN_S = 20.0  # a rollback is awaited so long, which allows for a scrape
 POLL_S = 1.0
+_REMEDY = ". These are the commands with which the trial began: if you have corrected them since, start iace govern"
 
 
 def roll_back_stored(
@@ -34,11 +35,15 @@ def roll_back_stored(
     try:
         present = parameters.read(SHOWN_WITHIN_S if dry_run else math.inf)
         if not names <= present.keys() and (dry_run or not rollback.is_forced):
-            raise PlantUnavailableError("; ".join(problem.private_text for problem in parameters.problems.values()))
+            problems = "; ".join(problem.private_text for problem in parameters.problems.values())
+            raise PlantUnavailableError(f"{problems}{_REMEDY}")
         present = Parameters.of({**rollback.replaces[0], **present}).only(names)
         if dry_run:
             return LeftValues(present, rollback.applied_to(present))
-        parameters.roll_back(rollback, math.inf)
+        try:
+            parameters.roll_back(rollback, math.inf)
+        except PlantUnavailableError as error:
+            raise PlantUnavailableError(f"{error}{_REMEDY}") from error
         return LeftValues(present, rollback.applied_to(present), _doubt(parameters, rollback))
     finally:
         if queries is not None:

@@ -21,7 +21,7 @@ from controller.program.setters.command import CommandSetter
 from controller.program.setters.file import FileSetter
 from controller.program.value_lines import value_in_output
 from controller.program.value_texts import ValueTexts
-from controller.program.write_record import UnseenWrite, WriteRecord
+from controller.program.write_record import UnseenWrite, WriteRecord, WrongUnit
 from metrics.errors import PlantError
 from metrics.readings import as_reading
 from state.action import is_towards
@@ -114,9 +114,13 @@ class Parameter:
             shown = Shown(problem=error.prefixed(f"{self.name} cannot be read: "))
         history.shows_base_unit = self.texts.shows_base_unit
         if not shown.is_stale:
+            shown = self._with_checked_unit(shown)
             self._follow_writes(shown)
         if shown.value is not None:
             shown = self._with_file(shown, shown.value)
+        failure = self._failure
+        if failure is not None and not failure.is_step and shown.value not in (None, self.last_value):
+            self._failure = None  # the rollback has arrived, or a person has taken over
         self.last_value = self.last_value if shown.value is None else shown.value
         return shown._replace(is_in_doubt=any(write.is_in_doubt for write in history.unseen))
 
@@ -125,7 +129,8 @@ class Parameter:
         try:
             return self.texts.value(text)
         except ParameterError as error:
-            raise error.prefixed(f"in {self.table.set.file}, ") from error
+            remedy = "; give set.line the quotes around the value" if text[0] in "'\"" else ""
+            raise ParameterError(f"in {self.table.set.file}, {error}{remedy}") from error
 
     def edit_problem(self, stored: float, running: float | None) -> ParameterError:
         """The error for a value in the file that is not IACE's, and that the program has not loaded."""
@@ -172,6 +177,25 @@ class Parameter:
             raise ParameterError(f"get.query {reading.problem}")
         is_stale = 0.0 <= asked_s - self.record.history.ended_s < reading.age_s
         return Shown(as_reading(self.texts.queried(reading.value)), is_stale=is_stale)
+
+    def _with_checked_unit(self, shown: Shown) -> Shown:
+        """A reading, unless a step has shown that the program counts in another unit than IACE has taken it to."""
+        history, units = self.record.history, self.table.units
+        if history.wrong_unit is not None and history.wrong_unit["units"] != units:
+            history.wrong_unit = None
+        step = history.unseen[-1] if history.unseen else None
+        is_news = step is not None and step.is_step and shown.value != step.replaced and not self.table.set.file
+        if step and is_news and shown.value and self.texts.is_other_unit(shown.text, step.value / shown.value):
+            history.wrong_unit = WrongUnit(shown=shown.value, factor=step.value / shown.value, units=dict(units))
+            history.unseen = []
+        if (wrong := history.wrong_unit) is None or shown.value is None:
+            return shown
+        text = self.table.notation.text
+        error = ParameterError(
+            f"{self.name} is left alone: IACE has set {text(wrong['shown'] * wrong['factor'])}, and has read "
+            f"{text(wrong['shown'])}. Correct its units"
+        )
+        return Shown(problem=error) if shown.value == wrong["shown"] else shown._replace(problem=error)
 
     def _with_file(self, shown: Shown, running: float) -> Shown:
         """A reading, with what its file says."""

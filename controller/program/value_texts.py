@@ -15,6 +15,9 @@ from metrics.notation import PLAIN, split_unit
 _LETTERS = ("k", "m", "g", "t")
 _BARE_SIZES = ("kB", "MB", "GB")  # what programs mean by a number without a unit, besides bytes
 _BARE_TIMES = ("ms", "us", "min")  # and besides seconds
+_UNIT_FACTORS = (60, 1000, 1024, 8192, 10**6, 2**20)
+_PAGE_FACTORS = (8, 16)  # of pages that were declared as kB
+_MILLISECONDS_SLACK = 10.0  # they are so common that even a value somewhat below the range may have them
 
 
 class ValueTexts:
@@ -75,6 +78,13 @@ class ValueTexts:
         if (number and not unit) or (is_converted and self._table.units):  # such a file may take no unit at all
             return f"{value / notation.unit_size * self._worth(notation.unit):.15g}"
         return self._within_range(value) or text if is_step else text
+
+    def is_other_unit(self, text: str | None, factor: float) -> bool:
+        """Whether a reading that is off by this factor has another unit than IACE thinks; a query gives no `text`."""
+        if not self._notation.unit or (text is not None and split_unit(text)[1]) or factor <= 0.0:
+            return False
+        factors = (*_UNIT_FACTORS, *_PAGE_FACTORS) if self._table.units else _UNIT_FACTORS
+        return any(math.isclose(max(factor, 1.0 / factor), candidate) for candidate in factors)
 
     def is_worth_keeping(self, text: str) -> bool:
         """Whether a command should get this text again, instead of IACE's own for the same value."""
@@ -142,11 +152,12 @@ class ValueTexts:
         """A bare number is bytes or seconds, unless the range has room for another meaning."""
         notation = self._notation
         others = _BARE_TIMES if notation.is_time else _BARE_SIZES
-        possible = [unit for unit in others if self._low <= notation.value(f"{number!r}{unit}") <= self._high]
+        lowest = {unit: self._low / _MILLISECONDS_SLACK if unit == "ms" else self._low for unit in others}
+        possible = [unit for unit in others if lowest[unit] <= notation.value(f"{number!r}{unit}") <= self._high]
         if possible and not self.shows_base_unit:
             base = "s" if notation.is_time else "B"
             raise ParameterError(
                 f"{number:.15g} has no unit, and could be {' or '.join([base, *possible])}: declare which, as in "
-                f"units = {{ {possible[0]} = 1 }}"
+                f"units = {{ {possible[0]} = 1 }}{'' if notation.is_time else ', or kB = 0.125 for pages of 8 kB'}"
             )
         self.shows_base_unit |= self._low <= number <= self._high

@@ -11,6 +11,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path
+from typing import TypedDict
 
 from controller.runtime.format_version import VERSION_KEY, read_document
 from controller.runtime.operating_system import IS_POSIX
@@ -38,6 +39,14 @@ class UnseenWrite:
         return self.is_step and not self.has_succeeded and self.value != self.replaced
 
 
+class WrongUnit(TypedDict):
+    """A step has `shown` as a value that is a `factor` too small, with these declared `units`."""
+
+    shown: float
+    factor: float
+    units: dict[str, float]
+
+
 @dataclass(slots=True)
 class History:
     """The writes of one parameter.
@@ -61,6 +70,7 @@ class History:
     unseen: list[UnseenWrite] = field(default_factory=list)
     ended_s: float = 0.0
     shows_base_unit: bool = False
+    wrong_unit: WrongUnit | None = None
     is_complete: bool = False
 
 

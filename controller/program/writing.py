@@ -103,8 +103,12 @@ class _Write:
             if not (self._may_replace() and self._may_differ()):
                 return False
             self._note_owners_text()
+            wrong_unit = self._history.wrong_unit  # then the value before the step was misread too
             self._text = parameter.texts.text(
-                self._value, self._history.owners_texts, self._stored, is_step=self._is_step
+                self._value * (wrong_unit["factor"] if wrong_unit else 1.0),
+                self._history.owners_texts,
+                self._stored,
+                is_step=self._is_step,
             )
         except ParameterError as error:
             self._fail(error)
@@ -183,7 +187,7 @@ class _Write:
 
     def _note_owners_text(self) -> None:
         history, text = self._history, self._stored or self.before.text
-        if text is None or text == history.written:
+        if text is None or text == history.written or history.wrong_unit:
             return
         if self._stored is not None or self.parameter.texts.is_worth_keeping(text):
             others = (other for other in history.owners_texts if other != text)

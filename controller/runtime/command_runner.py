@@ -18,6 +18,7 @@ import tempfile
 import time
 from collections.abc import Mapping
 from contextlib import suppress
+from pathlib import Path
 from typing import Any
 
 if os.name == "posix":
@@ -29,6 +30,8 @@ POLL_S = 0.05
 LEFT_POLL_S = 0.5  # after the command has ended
 KILL_S = 2.0  # for which a killed command is awaited
 _SPOOL_BYTES = 1024 * 1024
+# For each table, the column that says whether a socket listens, its value then, and the column of the inode.
+_SOCKET_TABLES = {"tcp": (3, "0A", 9), "tcp6": (3, "0A", 9), "unix": (3, "00010000", 6)}
 
 
 def start(
@@ -83,7 +86,7 @@ class Output:
         with suppress(OSError):
             self._spool, path = tempfile.mkstemp()
             self.writer = os.open(path, os.O_WRONLY | os.O_APPEND)
-            os.unlink(path)  # noqa: PTH108 - pathlib is not imported
+            Path(path).unlink()
             fcntl.flock(self.writer, fcntl.LOCK_EX)
 
     def copy(self) -> None:
@@ -146,18 +149,33 @@ def _run(job: Mapping[str, Any], output: Output) -> dict[str, object]:
         with suppress(subprocess.TimeoutExpired):
             process.wait(POLL_S)
         output.copy()
-    is_killed = process.returncode is None
+    # A restart script that ends with `exec program` has become that program.
+    is_server = process.returncode is None and not job["kills_children"] and _is_listening(process.pid)
+    is_killed = process.returncode is None and not is_server
     if is_killed:
         with suppress(OSError, subprocess.TimeoutExpired):
             (os.killpg if job["kills_children"] else os.kill)(process.pid, signal.SIGKILL)
             process.wait(KILL_S)
         output.copy()
     return {
-        "exit_code": process.returncode,
+        "exit_code": 0 if is_server else process.returncode,
         "is_killed": is_killed,
         "took_s": round(time.monotonic() - started_s, 1),
         "output": output.tail.decode(errors="replace").strip(),
     }
+
+
+def _is_listening(process_id: int) -> bool:
+    """Whether a process accepts connections, as far as Linux shows that."""
+    process = Path(f"/proc/{process_id}")
+    with suppress(OSError):
+        files = {str(file.readlink()) for file in (process / "fd").iterdir()}
+        for name, (column, listening, inode) in _SOCKET_TABLES.items():
+            table = process / "net" / name
+            rows = [line.split() for line in table.read_text("latin-1").splitlines()[1:]] if table.exists() else []
+            if any(row[column] == listening and f"socket:[{row[inode]}]" in files for row in rows):
+                return True
+    return False
 
 
 if __name__ == "__main__":

@@ -302,7 +302,12 @@ class TrialGovernance(Trials):
         if draft.state.trial is not None:
             return
         pending = runner.writes.pending
-        if pending.has_given_up and pending.has_lagged and not pending.has_been_prompt:
+        is_unseen = pending.has_given_up and pending.has_lagged and not pending.has_been_prompt
+        if is_unseen and self._policy.sets_singly:
+            reason = f"a command has ended with 0, but its value has not shown within {pending.timeout_s:g} s"
+            remedy = "if the program refuses such values, narrow the range; if it is only slow, set responds_in_s"
+            self._pause(draft, reason=reason, remedy=remedy, unseen=True)
+        elif is_unseen:
             # No trial may start from the values of a step that can still show. A prompt system has rounded it away.
             self._pause(
                 draft,

@@ -404,6 +404,10 @@ class TrialRunner:
         is_fresh = (
             bool(self.writes.shown) and tick.lag_s <= EVIDENCE_MAX_S
         )  # a backlog is no evidence about the present
+        trial.unread_ticks = 0 if self.writes.shown else trial.unread_ticks + 1
+        if self._policy.sets_singly and trial.unread_ticks >= self._policy.measure_ticks:
+            self.roll_back(draft, "its values cannot be read any more", RollbackFault.PLANT)
+            return
         if self.strategy.measures_delay and not (is_fresh and has_kpis):
             # A system that stops showing its parameters or KPIs must not keep a trial open.
             trial.blind_ticks += 1

@@ -73,6 +73,7 @@ class OpenTrial:
     ticks: int = 0  # since the latest step was read back
     replaced_ticks: int = 0
     blind_ticks: int = 0  # without fresh KPIs
+    unread_ticks: int = 0  # in a row, in which its values could not be read
     may_explore: bool = True
     last_shown: Parameters | None = None  # the latest step that was read back
     ending: str = ""  # why the trial ends as soon as its latest step is read back

@@ -47,6 +47,7 @@ class ScriptedProgram(KpiSource):
         self.file.write_bytes(CONTENT.format("1g").encode())
         self.values = {"workers": 10, "cache": 1024}
         self.outcomes = []
+        self.is_readable = True
         self.now_s = 0
         self.due = []
         self._noise = random.Random(0)
@@ -70,6 +71,8 @@ class ScriptedProgram(KpiSource):
         return [Observation(self.now_s, float(self.now_s), float(self.now_s), {"wait_ms": wait_ms})]
 
     def get(self, command):
+        if not self.is_readable:
+            raise ParameterError("it hangs")
         name = command.arguments[1]
         return f"{self.values[name]}{'m' if name == 'cache' else ''}"
 

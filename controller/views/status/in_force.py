@@ -19,6 +19,9 @@ def _sentence(status: DaemonStatus, trial: Trial) -> str:
     title = f"Trial {trial.number}, open since {status.calendar.text(trial.started_s)}"
     # Until a step is confirmed, the one before it may apply.
     step = next((values for values in (trial.proposed, trial.superseded) if values and _changed(trial, values)), None)
+    if trial.superseded and _changed(trial, trial.superseded) and trial.rollback_key is not None:
+        is_shown = trial.superseded.items() <= (status.parameters or {}).items()
+        step = trial.superseded if is_shown else step
     tried = "" if step is None else _beside_owners(status, trial, step, _changed(trial, step))
     remains = f", so {tried} may still apply" if tried else ""
     if trial not in status.durable.open_trials:
@@ -45,7 +48,8 @@ def _beside_owners(status: DaemonStatus, trial: Trial, values: Mapping[str, floa
         previous = trial.previous[name]
         tuned = status.durable.tuned.get(name)
         usual = tuned.usual if tuned is not None and tuned.healed == previous else previous
-        text = status.healing.notations.get(name, PLAIN).text
+        is_declared = name in status.healing.known_names  # a trial may outlast that
+        text = (status.healing if is_declared else status.record.past().trials).notations.get(name, PLAIN).text
         before = "" if previous in (usual, values[name]) else f", before the trial: {text(previous)}"
         texts.append(f"{name} = {text(values[name])} (yours: {text(usual)}{before})")
     return ", ".join(texts)

@@ -252,6 +252,31 @@ def test_a_program_that_a_command_has_started_lives_on(tmp_path, ending):
         os.kill(process_id, signal.SIGKILL)
 
 
+def test_a_script_that_has_become_a_server_is_not_killed(tmp_path):
+    """That is a restart script which ends with `exec program`."""
+    code = "import socket; server = socket.create_server(('127.0.0.1', 0)); print(os.getpid(), file=open('pid', 'w'))"
+    setter = {"command": python(f"{code}; time.sleep(120)", "{value}"), "timeout_s": 5}
+    reply = step(declared(tmp_path, size=by_script(tmp_path, "") | {"set": setter}), 4, 9).reply
+    process_id = int((tmp_path / "pid").read_text())
+    try:
+        assert (reply, is_alive(process_id)) == (Reply.APPLIED, True)
+    finally:
+        os.kill(process_id, signal.SIGKILL)
+
+
+@pytest.mark.parametrize(("units", "bytes_each"), [({"kB": 1}, 8192), ({}, 1024)])
+def test_a_step_that_shows_a_wrong_unit_is_rolled_back_to_the_true_value(tmp_path, units, bytes_each):
+    """The program takes kB, and shows pages or kB without saying so. IACE then leaves the parameter alone."""
+    owners = str(2**20 if not units else 1024)
+    (tmp_path / "live").write_text(owners)
+    table = by_script(tmp_path, f"echo $((${{1%kB}} * 1024 / {bytes_each})) >live")
+    parameters = declared(tmp_path, size=table | {"min": "512kB", "max": "64MB", "units": units})
+    assert step(parameters, 2**20, 2**24).around_step == ({"size": 2**20}, {})
+    roll_back(parameters, 2**24, 2**20)
+    assert ((tmp_path / "live").read_text().strip(), parameters.read(math.inf)) == (owners, {})
+    assert "Correct its units" in str(parameters.problems["size"])
+
+
 def test_a_rollback_waits_for_the_command_of_a_killed_controller(tmp_path):
     """So that command cannot undo it."""
     table = by_script(tmp_path, f"touch began; [ $1 = 4 ] || {{ {after_file('go')}; }}; echo $1 >live")

@@ -116,6 +116,7 @@ def test_a_value_with_one_meaning_is_converted(declaration, shown, written):
         (texts("100m", "2000m"), "1", "0.001"),
         (texts("16MB", "1GB"), "64m", "units = { m = 1048576 }"),
         (texts("1s", "2h"), "5000", "units = { ms = 1 }"),
+        (texts("10s", "2h"), "5000", "units = { ms = 1 }"),
         (texts("64kB", "1GB"), "65536", "units = { kB = 1 }"),
         (texts("1MiB", "64MiB"), "4MB", "give min and max in MB"),
         (texts(1, 99), "2*cores", "a number without a unit"),

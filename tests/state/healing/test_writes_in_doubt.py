@@ -127,6 +127,15 @@ def test_a_rollback_fails_while_the_file_has_the_trials_value(stage):
     assert stage.program.file.read_bytes() == CONTENT.format("1g").encode()
 
 
+def test_a_trial_whose_value_cannot_be_read_any_more_is_rolled_back_and_pages(stage):
+    """The rollback is written all the same, and is not called verified."""
+    stage.command(TryParameters({"workers": 30.0}))
+    stage.until(E.TRIAL_APPLIED)
+    stage.program.is_readable = False
+    stage.until(E.ROLLBACK_FAILED, 60)
+    assert stage.program.values["workers"] == 10
+
+
 def test_a_pause_during_a_slow_command_is_followed_by_the_rollback(stage):
     """The rollback waits for the command, and nothing else does."""
     stage.program.outcomes = ["slow"]
