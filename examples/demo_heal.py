@@ -23,7 +23,7 @@ def show(directory: Path) -> bool:
     with Proxy(directory / "governed") as governed, Proxy(directory / "alone") as alone:
         governed.monitor(SCRAPE_S)
         governed.govern()
-        print(f"IACE watches HAProxy by {governed.directory / 'iace.toml'}. The trouble begins in {CALM_S:.0f} s.")
+        print(f"IACE watches HAProxy by {governed.state / 'iace.toml'}. The trouble begins in {CALM_S:.0f} s.")
         time.sleep(CALM_S)
         governed.begin_trouble()
         alone.begin_trouble()

@@ -20,7 +20,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from functools import cache
 from pathlib import Path
 
-ACCOUNT = 64123  # the user and group id of any `User` but root
+ACCOUNT = 64123  # the user and group id of any `User` but root or a number
 APPLIED = (
     *("User", "SupplementaryGroups", "UMask", "LimitNOFILE", "Environment", "NoNewPrivileges", "CapabilityBoundingSet"),
     *("ProtectSystem", "ReadWritePaths", "ProtectHome", "PrivateTmp", "ProtectProc", "ProcSubset", "PrivateUsers"),
@@ -88,15 +88,16 @@ def _enter(settings: Settings, command: Sequence[str]) -> None:
         if f"CAP_{name}" not in bounding_set:
             _check(_LIBC.prctl(_DROP_CAPABILITY, number, 0, 0, 0))
     os.setgroups([int(group) for group in settings["SupplementaryGroups"]])
+    account = int(latest["User"]) if latest["User"].isdigit() else ACCOUNT
     if latest["User"] != "root":
-        os.setgid(ACCOUNT)
-        os.setuid(ACCOUNT)
+        os.setgid(account)
+        os.setuid(account)
     if latest["PrivateUsers"] == "yes":
         _check(_LIBC.prctl(_SET_DUMPABLE, 1, 0, 0, 0))
         _check(_LIBC.unshare(_NEW_USER_NAMESPACE))
         Path("/proc/self/setgroups").write_text("deny")
         for name in ("uid_map", "gid_map"):
-            Path("/proc/self", name).write_text(f"{ACCOUNT} {ACCOUNT} 1")
+            Path("/proc/self", name).write_text(f"{account} {account} 1")
     if latest["NoNewPrivileges"] == "yes":
         _check(_LIBC.prctl(_NO_NEW_PRIVILEGES, 1, 0, 0, 0))
     _filter_system_calls(settings["SystemCallFilter"], latest)

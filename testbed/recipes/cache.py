@@ -31,7 +31,7 @@ class Cache(Stack):
         self._port = free_port()
         options = ["--maxmemory", f"{self.owners_value}mb", "--maxmemory-policy", "allkeys-lru", "--save", ""]
         server = ["redis-server", "--bind", "127.0.0.1", "--port", self._port, *options]
-        self.server = self.run("redis", server, lambda: self._ask("ping") == "PONG")
+        self.server = self.run_governed(server, lambda: self.ask("ping") == "PONG")
         connection = self.enter_context(socket.create_connection(("127.0.0.1", self._port)))
         self.enter_context(suppress(BrokenPipeError))  # a test may have stopped the server
         self._stream = self.enter_context(connection.makefile("rwb"))
@@ -50,10 +50,10 @@ class Cache(Stack):
         return {'"6379"': f'"{self._port}"'}
 
     def value(self) -> int:
-        return int(self._ask("config", "get", "maxmemory").split()[-1]) // 2**20
+        return int(self.ask("config", "get", "maxmemory").split()[-1]) // 2**20
 
     def set_value(self, value: int) -> None:
-        assert self._ask("config", "set", "maxmemory", f"{value}mb") == "OK"
+        assert self.ask("config", "set", "maxmemory", f"{value}mb") == "OK"
 
     def excess(self, from_s: float, until_s: float) -> float:
         misses = [count for at_s, count in self._misses if from_s <= at_s < until_s]
@@ -84,6 +84,6 @@ class Cache(Stack):
             stream.readline()
         return len(missing)
 
-    def _ask(self, *words: str) -> str:
+    def ask(self, *words: str) -> str:
         command = ["redis-cli", "-p", str(self._port), *words]
         return subprocess.run(command, capture_output=True, text=True, check=False).stdout.strip()

@@ -6,7 +6,7 @@ from pathlib import Path
 
 from testbed.recipes.cache import Cache
 
-# With the recipe's own two. Each has another series, so that none saves a query.
+# With the recipe's own three. Each has another series, so that none saves a query.
 _GAUGES = (
     "connected_clients",
     "blocked_clients",
@@ -15,7 +15,6 @@ _GAUGES = (
     "memory_used_lua_bytes",
     "memory_used_dataset_bytes",
     "mem_fragmentation_ratio",
-    "pubsub_channels",
     "slowlog_length",
 )
 _COUNTERS = (
@@ -38,7 +37,7 @@ def quiet_cpu_share(directory: Path, scrape_s: int, seconds: float) -> float:
     queries |= {name: f"sum(rate(redis_{name}[{4 * scrape_s}s]))" for name in _COUNTERS}
     with Cache(directory) as stack:
         stack.monitor(scrape_s)
-        with (directory / "iace.toml").open("a") as file:
+        with (stack.state / "iace.toml").open("a") as file:
             for name, query in queries.items():
                 file.write(f'[kpi.{name}]\nquery = "{query}"\nside = "at_most"\nhealthy = 1e12\n')
         wrapper = stack.govern().pid

@@ -1,5 +1,7 @@
 """Defines what the stacks of all recipes share: their processes, their Prometheus, and their daemon."""
 
+import os
+import re
 import subprocess
 import sys
 import threading
@@ -11,8 +13,12 @@ from typing import ClassVar, Self
 
 from testbed.real.child_process import ChildProcess, answers, find_program
 from testbed.real.real_servers import free_port
+from testbed.real.unit_sandbox import ACCOUNT, read_settings, sandbox_command
+from testbed.repository import ROOT
 
-RECIPES = Path(__file__).resolve().parents[2] / "examples" / "recipes"
+RECIPES = ROOT / "examples" / "recipes"
+PROGRAM_ACCOUNT = ACCOUNT + 1  # its user and group id
+_PROGRAM_UNIT = f"User={PROGRAM_ACCOUNT}\nUMask=0022\nProtectHome=yes\nPrivateTmp=yes\nSystemCallFilter=@system-service"
 IACE = str(Path(sys.executable).with_name("iace"))
 LIFE_S = 3 * 3600
 WINDOW_SCRAPES = 4
@@ -22,7 +28,13 @@ JUDGED_S = 10.0  # the length of the times over which the clients' records are j
 class Stack(ExitStack):
     """One program with its clients, which run inside `with`. Times are Unix times.
 
+    Args:
+        directory: for the files of all processes.
+        under_unit: runs IACE with the account and the restrictions of the shipped unit, and the program as another
+            account. This needs root.
+
     Attributes:
+        state: IACE's working directory, with its `iace.toml`.
         recipe: the name of its file.
         programs: those that must be installed.
         owners_value: of its parameter; it suits the load before the trouble.
@@ -35,10 +47,15 @@ class Stack(ExitStack):
     owners_value: ClassVar[int]
     fixed_values: ClassVar[tuple[int, ...]]
 
-    def __init__(self, directory: Path) -> None:
+    def __init__(self, directory: Path, *, under_unit: bool = False) -> None:
         super().__init__()
-        directory.mkdir(parents=True, exist_ok=True)
         self.directory = directory
+        self.state = directory / "iace"
+        self.state.mkdir(0o750, parents=True, exist_ok=True)
+        self.under_unit = under_unit
+        if under_unit:
+            directory.chmod(0o755)
+            os.chown(self.state, ACCOUNT, ACCOUNT)
         self.is_troubled = False
         self._has_ended = threading.Event()
 
@@ -86,29 +103,40 @@ class Stack(ExitStack):
         return fmean(self.excess(start_s, min(start_s + JUDGED_S, until_s)) for start_s in starts_s)
 
     def monitor(self, scrape_s: int) -> None:
-        """Start a Prometheus, and write the recipe for it, with windows of four scrapes, to `iace.toml`."""
-        port, config = free_port(), self.directory / "prometheus.yml"
-        job = f"{{job_name: {self.recipe}, static_configs: [{{targets: ['127.0.0.1:{self.export()}']}}]}}"
+        """Start a Prometheus, and write the recipe to `iace.toml`, in the mode `act` and with shorter windows."""
+        port, config, target = free_port(), self.directory / "prometheus.yml", f"127.0.0.1:{self.export()}"
+        job = f"{{job_name: {self.recipe}, static_configs: [{{targets: ['{target}']}}]}}"
         config.write_text(f"global: {{scrape_interval: {scrape_s}s}}\nscrape_configs: [{job}]\n")
         flags = [f"--config.file={config}", f"--web.listen-address=127.0.0.1:{port}", "--storage.tsdb.path=data"]
         command = ["prometheus", *flags]
         self.prometheus_url = f"http://127.0.0.1:{port}"
         self.prometheus = self.run("prometheus", command, lambda: answers(f"{self.prometheus_url}/-/ready"))
         self.api_port = free_port()
-        text = (RECIPES / f"{self.recipe}.toml").read_text()
+        text = (RECIPES / f"{self.recipe}.toml").read_text().replace('"approve"', '"act"')
+        text = re.sub(r'instance="[^"]*"', f'instance="{target}"', text)
         for old, new in {":9090": f":{port}", "[1m]": f"[{WINDOW_SCRAPES * scrape_s}s]", **self.addresses()}.items():
             text = text.replace(old, new)
-        (self.directory / "iace.toml").write_text(f"{text}\n[api]\nport = {self.api_port}\n")
+        (self.state / "iace.toml").write_text(f"{text}\n[api]\nport = {self.api_port}\n")
 
     def govern(self) -> ChildProcess:
-        """Start a daemon, which keeps its files in `directory`."""
+        """Start a daemon."""
         url = f"http://127.0.0.1:{self.api_port}/livez"
-        return self.run("", [IACE, "govern"], lambda: answers(url))
+        return self.run(self.state.name, [*self._sandbox("iace"), IACE, "govern"], lambda: answers(url))
 
-    def iace(self, *arguments: str) -> subprocess.CompletedProcess[str]:
+    def iace(self, *arguments: str, unit: str = "iace") -> subprocess.CompletedProcess[str]:
         """Run a command of IACE beside the daemon."""
-        command = [IACE, *arguments]
-        return subprocess.run(command, cwd=self.directory, capture_output=True, text=True, timeout=900, check=False)
+        command = [*self._sandbox(unit), IACE, *arguments]
+        return subprocess.run(command, cwd=self.state, capture_output=True, text=True, timeout=900, check=False)
+
+    def _sandbox(self, unit: str) -> list[str]:
+        """The words that run a command under a shipped unit, with only what the recipe's comments add to it."""
+        if not self.under_unit:
+            return []
+        recipe = (self.state / "iace.toml").read_text()
+        settings = read_settings((ROOT / "deploy" / f"{unit}.service").read_text())
+        settings["ReadWritePaths"] = [str(self.state), *re.findall(r"ReadWritePaths=(\S+)", recipe)]
+        settings["SupplementaryGroups"] = [str(PROGRAM_ACCOUNT)] if "SupplementaryGroups=" in recipe else []
+        return sandbox_command(settings, [ROOT, self.directory])
 
     def run(self, name: str, command: Sequence[object], ready: Callable[[], bool]) -> ChildProcess:
         """Start a program in a folder of this name, until the stack ends."""
@@ -117,6 +145,17 @@ class Stack(ExitStack):
         self.callback(process.stop)
         process.start()
         return process
+
+    def run_governed(self, command: Sequence[object], ready: Callable[[], bool]) -> ChildProcess:
+        """Start the recipe's program in a folder of the recipe's name, which belongs to the program's account."""
+        if self.under_unit:
+            folder = self.directory / self.recipe
+            folder.mkdir(exist_ok=True)
+            os.chown(folder, PROGRAM_ACCOUNT, PROGRAM_ACCOUNT)
+            settings = read_settings(_PROGRAM_UNIT, f"ReadWritePaths={folder}")
+            program, *arguments = map(str, command)
+            command = [*sandbox_command(settings, [ROOT, self.directory]), find_program(program), *arguments]
+        return self.run(self.recipe, command, ready)
 
     def run_mtail(self, program: str, log: Path) -> int:
         """Publish the metrics that a program of mtail reads from a log, and return that port."""

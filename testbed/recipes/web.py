@@ -6,8 +6,8 @@ The work of a request is a sleep, so the load needs little CPU.
 import asyncio
 import os
 import random
-import signal
 import socket
+import subprocess
 import sys
 import threading
 import time
@@ -29,7 +29,7 @@ _HAPROXY = """
 global
   nbthread 1
   maxconn 1000
-  stats socket {socket} level admin
+  stats socket {socket} mode 660 level admin
 defaults
   mode http
   timeout connect 2s
@@ -79,8 +79,8 @@ class _WebStack(Stack):
 
     rates: ClassVar[tuple[float, float]]
 
-    def __init__(self, directory: Path) -> None:
-        super().__init__(directory)
+    def __init__(self, directory: Path, *, under_unit: bool = False) -> None:
+        super().__init__(directory, under_unit=under_unit)
         self._requests: list[tuple[float, float]] = []  # when each began, and how long it took
 
     def _run_in_thread(self, main: Callable[[], Coroutine[None, None, None]]) -> None:
@@ -120,6 +120,10 @@ class _WebStack(Stack):
         """The mean time of the requests that began in this time."""
         return float(np.mean(self._times_ms(from_s, until_s)))
 
+    def failures(self, from_s: float, until_s: float) -> int:
+        """How many of the requests that began in this time have failed; 1 if there were none at all."""
+        return self._times_ms(from_s, until_s).count(1000.0 * PATIENCE_S)
+
     def _times_ms(self, from_s: float, until_s: float) -> list[float]:
         times_ms = [1000.0 * took_s for began_s, took_s in self._requests if from_s <= began_s < until_s]
         return times_ms or [1000.0 * PATIENCE_S]
@@ -139,11 +143,12 @@ class Proxy(_WebStack):
     def start(self) -> None:
         server_port = free_port()
         self._run_in_thread(partial(self._serve, server_port))
-        port, self._metrics_port, self._socket = free_port(), free_port(), self.directory / "admin.sock"
+        port, self._metrics_port = free_port(), free_port()
+        self._socket = self.directory / self.recipe / "admin.sock"
         config = self.directory / "haproxy.cfg"
         places = {"port": port, "metrics_port": self._metrics_port, "server": f"127.0.0.1:{server_port}"}
         config.write_text(_HAPROXY.format(socket=self._socket, maxconn=self.owners_value, **places))
-        self.run("haproxy", ["haproxy", "-db", "-f", config], lambda: answers(f"http://127.0.0.1:{port}/"))
+        self.run_governed(["haproxy", "-db", "-f", config], lambda: answers(f"http://127.0.0.1:{port}/"))
         self._run_in_thread(partial(self._send_requests, port))
 
     def export(self) -> int:
@@ -187,7 +192,7 @@ class Workers(_WebStack):
     """gunicorn behind nginx. Its value is the number of workers."""
 
     recipe = "gunicorn"
-    programs = ("nginx", "mtail", "pkill")
+    programs = ("nginx", "mtail", "python3")
     owners_value = 4
     fixed_values = (7, 9, 12, 20)
     rates = (20.0, 55.0)
@@ -195,32 +200,44 @@ class Workers(_WebStack):
 
     def start(self) -> None:
         directory, port = self.directory, free_port()
-        self.settings, self._pid_file = directory / "gunicorn.conf.py", directory / "gunicorn.pid"
+        folder = directory / self.recipe
+        self.control_socket, self._pid_file, self._address = folder / "control", folder / "pid", folder / "http"
+        self.settings, self.application = directory / "gunicorn.conf.py", directory / "shop.py"
         self.settings.write_text(f"workers = {self.owners_value}\n")
-        (directory / "shop.py").write_text(_APPLICATION)
-        address = directory / "gunicorn.sock"
-        # A full listen queue refuses requests, as a server under lasting overload must.
-        options = [f"--bind=unix:{address}", "--backlog=100", "--no-control-socket", f"--pid={self._pid_file}"]
-        gunicorn = [Path(sys.executable).with_name("gunicorn"), "-c", self.settings, f"--chdir={directory}", *options]
-        self.server = self.run("gunicorn", [*gunicorn, "--preload", "shop:application"], address.exists)
+        self.application.write_text(_APPLICATION)
+        self.start_gunicorn()
         config, user = directory / "nginx.conf", "user root root;" if os.geteuid() == 0 else ""
-        config.write_text(_NGINX.format(user=user, port=port, socket=address))
+        config.write_text(_NGINX.format(user=user, port=port, socket=self._address))
         nginx = ["nginx", "-p", directory / "nginx", "-c", config, "-e", "error.log"]
         self.run("nginx", nginx, lambda: answers(f"http://127.0.0.1:{port}/"))
         self._run_in_thread(partial(self._send_requests, port))
+
+    def start_gunicorn(self, *, preload: bool = True) -> None:
+        options = [
+            f"--config={self.settings}",
+            f"--chdir={self.directory}",
+            f"--pid={self._pid_file}",
+            f"--bind=unix:{self._address}",
+            "--backlog=100",  # a full listen queue refuses requests, as a server under lasting overload must
+            f"--control-socket={self.control_socket}",
+            "--control-socket-mode=0o660",
+            *(["--preload"] if preload else []),
+        ]
+        gunicorn = Path(sys.executable).with_name("gunicorn")
+        self.server = self.run_governed([gunicorn, *options, "shop:application"], self.control_socket.exists)
 
     def export(self) -> int:
         return self.run_mtail((RECIPES / "nginx.mtail").read_text(), self.directory / "nginx" / "access.log")
 
     def addresses(self) -> Mapping[str, str]:
-        return {"/etc/shop/gunicorn.conf.py": str(self.settings), "/run/shop/gunicorn.pid": str(self._pid_file)}
+        return {"/etc/iace": str(RECIPES), "/run/shop/gunicorn.ctl": str(self.control_socket)}
 
     def value(self) -> int:
         return len(Path(f"/proc/{self._master}/task/{self._master}/children").read_text().split())
 
     def set_value(self, value: int) -> None:
-        self.settings.write_text(f"workers = {value}\n")
-        os.kill(self._master, signal.SIGHUP)
+        command = [sys.executable, RECIPES / "gunicorn_workers.py", self.control_socket, str(value)]
+        subprocess.run(command, check=True, capture_output=True)
 
     def excess(self, from_s: float, until_s: float) -> float:
         return share_over(float(np.quantile(self._times_ms(from_s, until_s), 0.95)), self.P95_MS_MAX)
