@@ -29,6 +29,8 @@ def _rule(setting: Mapping[str, Any]) -> dict[str, Any]:
         name = setting["$ref"].rpartition("/")[2]
         return {} if name == "JsonValue" else {"type": "object", "table": name}
     rule = {key: setting[key] for key in _CHECKED if key in setting}
+    if setting.get("format") == "written":  # a number, or a text such as "64MB"
+        rule["format"] = "written"
     if "const" in setting:
         rule["enum"] = [setting["const"]]
     if isinstance(items := setting.get("items") or setting.get("additionalProperties"), dict):

@@ -203,12 +203,12 @@ NotifySettings:
   "repeats": {"type": "string", "enum": ["once", "all"]}
   "timeout_s": {"type": "number", "maximum": 60, "exclusiveMinimum": 0}
 ParameterSettings:
-  "min": {"type": "number"}
-  "max": {"type": "number"}
+  "min": {"type": "number", "format": "written"}
+  "max": {"type": "number", "format": "written"}
   "whole": {"type": "boolean"}
-  "granularity": {"type": "number"}
+  "granularity": {"type": "number", "format": "written"}
   "units": {"type": "object", "items": {"type": "number", "exclusiveMinimum": 0}}
-  "choices": {"type": "array", "items": {"type": "number"}}
+  "choices": {"type": "array", "items": {"type": "number", "format": "written"}}
   "mode": {"type": "string", "enum": ["observe", "approve", "act"]}
   "affects": {"type": "object", "items": {"type": "string", "enum": ["raises", "lowers"]}}
   "responds_in_s": {"type": "number", "minimum": 0, "maximum": 3600}

@@ -22,12 +22,13 @@ ingress:
   selector: "" # of its pods in that namespace, for a gateway that IACE does not know
 
 # For judging pods by their own metrics. Without signals in `config`, IACE reads http_requests_total{code=~"5.."}.
-# Not set: http://prometheus-operated.monitoring:9090 if `config` has signals, and otherwise none.
+# Not set: http://prometheus-operated.monitoring:9090 if `config` has signals or a program, and otherwise none.
 prometheus: null
 interval: 15 # how often the pods are scraped, in seconds
 
 # Any settings of docs/configuration.md, merged over those that the values above imply. This may also be the text of a
 # TOML file, such as the one that `iace init` proposes. Before Helm 3.17, that text can only add tables.
+# With `plant.kind: program`, the release heals a program instead of governing pods: see docs/healing/recipes.md.
 config:
 #  plant:
 #    token_file: /etc/iace-secrets/prometheus/token

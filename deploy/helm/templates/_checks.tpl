@@ -22,7 +22,8 @@
     {{- if regexMatch `^[-+]?(\d+\.?\d*|\.\d+)([eE][-+]?\d{1,2})?$` $text }}
       {{- $_ := set . "value" (float64 $text) }}
       {{- $expected = include "iace.brokenLimit" . }}
-    {{- else }}{{ $expected = "a number" }}{{ end }}
+    {{- else if ne (toString .rule.format) "written" }}{{ $expected = "a number" }}
+    {{- else if not (and (kindIs "string" .value) .value) }}{{ $expected = `a number, or a text such as "64MB"` }}{{ end }}
   {{- else if and .rule.enum (not (has $text (.rule.enum | default list))) }}
     {{- $expected = join " or " .rule.enum }}
   {{- else if or (kindIs "map" .value) (kindIs "slice" .value) (lt (len $text) (int .rule.minLength)) }}
@@ -67,12 +68,27 @@
 {{- /* Stops Helm if IACE or its jobs could not run in a pod with these settings, although each of them is valid. */}}
 {{- define "iace.checkTogether" -}}
 {{- $settings := include "iace.settings" . | fromJson }}
+{{- if or (regexMatch `^(127\.|localhost$|::1$)` ($settings.api.host | default "localhost")) (eq (toString $settings.api.port) "0") }}
+  {{- fail "config.api: the kubelet could not reach IACE, and would restart it. Remove `host`, and do not use port 0" }}
+{{- else if not (include "iace.healsProgram" .) }}
+  {{- include "iace.checkDefaults" . }}
+  {{- include "iace.checkChoices" . }}
+  {{- include "iace.checkFleet" . }}
+{{- else if or $settings.fleet .Values.namespace .Values.evict .Values.isolate .Values.cordon .Values.ingress.enabled .Values.ingress.namespace }}
+  {{- fail "A release for a program governs no pods. Remove namespace, evict, isolate, cordon, ingress and config.fleet" }}
+{{- else if not (or $settings.plant.url .Values.env) }}
+  {{- fail "IACE reads a program's KPIs from Prometheus. Name yours with `prometheus`" }}
+{{- else if and .Release.IsUpgrade (lookup "v1" "ConfigMap" .Release.Namespace .Release.Name) }}
+  {{- fail "This release governs pods, and nothing would readmit them. Install the program as another release" }}
+{{- end }}
+{{- end }}
+
+{{- define "iace.checkFleet" -}}
+{{- $settings := include "iace.settings" . | fromJson }}
 {{- $actuator := $settings.fleet.actuator }}
 {{- $label := include "iace.servingLabel" . }}
 {{- if ne (toString $settings.plant.kind) "fleet" | and (eq (toString $actuator.kind) "kubernetes") }}
-  {{- fail "config.plant.kind: pods are governed as a `fleet`. Remove this setting" }}
-{{- else if or (regexMatch `^(127\.|localhost$|::1$)` ($settings.api.host | default "localhost")) (eq (toString $settings.api.port) "0") }}
-  {{- fail "config.api: the kubelet could not reach IACE, and would restart it. Remove `host`, and do not use port 0" }}
+  {{- fail "config.plant.kind: expected `program`, or `fleet` for pods, which is the default" }}
 {{- else if not (regexMatch `^([a-z0-9]([a-z0-9.-]*[a-z0-9])?/)?[A-Za-z0-9]([\w.-]{0,61}[A-Za-z0-9])?$` $label) }}
   {{- fail (printf "config.fleet.actuator.label: expected [domain/]name, got %q" $label) }}
 {{- else if and $actuator.selector (or (not (include "iace.governedNamespace" .)) $actuator.services (contains $label (toString $actuator.selector))) }}

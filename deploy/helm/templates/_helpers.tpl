@@ -45,9 +45,13 @@ serviceAccountName: {{ .Release.Name }}
 {{- end }}
 {{- end }}
 
-{{- /* The volumes of the ConfigMap `.config` and of the `.secrets`, which may be `.optional`. */}}
+{{- /* The volumes of the ConfigMap `.config`, or the Secret if it `.isSecret`, and of the `.secrets`, which may be `.optional`. */}}
 {{- define "iace.volumes" -}}
+{{- if .isSecret -}}
+- {name: config, secret: {secretName: {{ .config }}, defaultMode: 0440}}
+{{- else -}}
 - {name: config, configMap: {name: {{ .config }}}}
+{{- end }}
 {{- range $number, $name := .secrets }}
 - {name: secret-{{ $number }}, secret: {secretName: {{ quote $name }}, defaultMode: 0440{{ if $.optional }}, optional: true{{ end }}}}
 {{- end }}

@@ -12,6 +12,9 @@
 {{- end }}
 {{- end }}
 
+{{- /* "true" if the release heals a program, and "" if it governs pods. */}}
+{{- define "iace.healsProgram" }}{{ if eq (toString (include "iace.settings" . | fromJson).plant.kind) "program" }}true{{ end }}{{ end }}
+
 {{- /* A text of [fleet.actuator] that decides on IACE's rights, for a list of the context and its name. `env` wins. */}}
 {{- define "iace.actuatorSetting" -}}
 {{- $value := get (include "iace.settings" (first .) | fromJson).fleet.actuator (last .) }}
@@ -51,8 +54,9 @@
 {{- range dig "fleet" "signals" dict $config }}
   {{- if omit . "slower_by_s" "worse_by" }}{{ $hasSelectors = true }}{{ end }}
 {{- end }}
+{{- $isProgram := eq (toString (dig "plant" "kind" "" $config)) "program" }}
 {{- $url := dig "plant" "url" .Values.prometheus $config }}
-{{- if and $hasSelectors (kindIs "invalid" $url) }}
+{{- if and (or $hasSelectors $isProgram) (kindIs "invalid" $url) }}
   {{- $url = "http://prometheus-operated.monitoring:9090" }}
 {{- end }}
 
@@ -81,6 +85,8 @@
 {{- /* Every request to the API but /livez and /readyz needs a token. */}}
 {{- $settings := dict "plant" $plant "fleet" $fleet "api" (dict "host" "0.0.0.0") "log" (dict "format" "json") }}
 {{- $_ := set $settings "schedule" (dict "interval_s" (float64 .Values.interval)) }}
+{{- /* IACE finds a program's scrape interval itself. */}}
+{{- if $isProgram }}{{ $settings = omit $settings "fleet" "schedule" }}{{ end }}
 {{- include "iace.checkTable" (set $check "value" $settings) }}
 {{- mergeOverwrite $settings $config | toJson }}
 {{- end }}

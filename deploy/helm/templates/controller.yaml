@@ -36,6 +36,9 @@ spec:
         iace.dev/config: {{ include (print $.Template.BasePath "/config.yaml") . | sha256sum }} # a change restarts it
     spec:
       {{- include "iace.pod" . | nindent 6 }}
+      {{- if include "iace.healsProgram" . }}
+      terminationGracePeriodSeconds: 900 # a stop rolls back an open trial, and nothing outlives the container
+      {{- end }}
       containers:
         - name: iace
           {{- include "iace.container" . | nindent 10 }}
@@ -65,7 +68,7 @@ spec:
             - {name: data, mountPath: /var/lib/iace}
             - {name: tmp, mountPath: /tmp}
       volumes:
-        {{- include "iace.volumes" (dict "config" .Release.Name "secrets" .Values.secrets) | nindent 8 }}
+        {{- include "iace.volumes" (dict "config" .Release.Name "isSecret" (include "iace.healsProgram" .) "secrets" .Values.secrets) | nindent 8 }}
         - name: data
           persistentVolumeClaim:
             claimName: {{ .Release.Name }}

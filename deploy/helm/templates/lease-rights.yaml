@@ -1,4 +1,5 @@
 {{- /* IACE has one Lease, which is named after what it governs, as in controller/balancers/kubernetes/lease.py. */}}
+{{- if not (include "iace.healsProgram" .) }}
 {{- $namespace := include "iace.governedNamespace" . }}
 {{- $optedIn := print "services:iace.dev/govern=yes" (ternary " of all namespaces" "" (empty $namespace)) }}
 {{- $selector := include "iace.actuatorSetting" (list . "selector") | default $optedIn }}
@@ -29,3 +30,4 @@ subjects:
   - kind: ServiceAccount
     name: {{ .Release.Name }}
     namespace: {{ .Release.Namespace }}
+{{- end }}

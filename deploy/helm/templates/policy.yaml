@@ -1,4 +1,4 @@
-{{- if and .Values.policy (semverCompare ">=1.30.0-0" .Capabilities.KubeVersion.Version) }}
+{{- if and .Values.policy (not (include "iace.healsProgram" .)) (semverCompare ">=1.30.0-0" .Capabilities.KubeVersion.Version) }}
 {{- $label := include "iace.servingLabel" . }}
 # As deploy/kubernetes/policy.yaml, for the account of this release.
 apiVersion: admissionregistration.k8s.io/v1

@@ -1,6 +1,3 @@
-# Readmits the pods that a stopped controller has left isolated, within their time limit. When the chart is removed,
-# another job takes over from the controller, so that it isolates nothing more, and readmits all pods.
-# Both get only the settings that find the pods, so that a mistake in any other one cannot stop them.
 {{- define "iace.releasePod" -}}
 restartPolicy: Never
 {{- include "iace.pod" . | nindent 0 }}
@@ -22,6 +19,11 @@ containers:
 volumes:
   {{- include "iace.volumes" (dict "config" .Release.Name "secrets" .Values.secrets "optional" true) | nindent 2 }}
 {{- end }}
+{{- /* A program has no such jobs: its rollback needs the controller's volume. */}}
+{{- if not (include "iace.healsProgram" .) }}
+# Readmits the pods that a stopped controller has left isolated, within their time limit. When the chart is removed,
+# another job takes over from the controller, so that it isolates nothing more, and readmits all pods.
+# Both get only the settings that find the pods, so that a mistake in any other one cannot stop them.
 apiVersion: batch/v1
 kind: CronJob
 metadata:
@@ -52,3 +54,4 @@ spec:
   template:
     spec:
       {{- include "iace.releasePod" (merge (dict "args" "[release, --all, --take-over, --config, /etc/iace/release.toml]") .) | nindent 6 }}
+{{- end }}

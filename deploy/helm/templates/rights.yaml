@@ -1,10 +1,11 @@
-{{- $namespace := include "iace.governedNamespace" . -}}
-{{- $kind := ternary "Role" "ClusterRole" (ne $namespace "") -}}
-{{- $replaces := eq (include "iace.actuatorSetting" (list . "isolate")) "replace" -}}
 apiVersion: v1
 kind: ServiceAccount
 metadata:
   name: {{ .Release.Name }}
+{{- if not (include "iace.healsProgram" .) }}
+{{- $namespace := include "iace.governedNamespace" . }}
+{{- $kind := ternary "Role" "ClusterRole" (ne $namespace "") }}
+{{- $replaces := eq (include "iace.actuatorSetting" (list . "isolate")) "replace" }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: {{ $kind }}
@@ -67,3 +68,4 @@ subjects:
   - kind: ServiceAccount
     name: {{ .Release.Name }}
     namespace: {{ .Release.Namespace }}
+{{- end }}

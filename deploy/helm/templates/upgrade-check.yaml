@@ -2,15 +2,16 @@
 {{- $running := dict }}
 {{- if .Release.IsUpgrade }}{{ $running = lookup "apps/v1" "Deployment" .Release.Namespace .Release.Name }}{{ end }}
 {{- if dig "status" "readyReplicas" 0 $running }}
+{{- $isSecret := include "iace.healsProgram" . }}
 apiVersion: v1
-kind: ConfigMap
+kind: {{ if $isSecret }}Secret{{ else }}ConfigMap{{ end }}
 metadata:
   name: {{ .Release.Name }}-check
   annotations:
     helm.sh/hook: pre-upgrade
     helm.sh/hook-weight: "-1"
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
-data:
+{{ if $isSecret }}stringData{{ else }}data{{ end }}:
   new.toml: |
     {{- include "iace.toml" . | nindent 4 }}
 ---
@@ -40,5 +41,5 @@ spec:
           volumeMounts:
             {{- include "iace.mounts" . | nindent 12 }}
       volumes:
-        {{- include "iace.volumes" (dict "config" (print .Release.Name "-check") "secrets" .Values.secrets) | nindent 8 }}
+        {{- include "iace.volumes" (dict "config" (print .Release.Name "-check") "isSecret" $isSecret "secrets" .Values.secrets) | nindent 8 }}
 {{- end }}
