@@ -26,6 +26,7 @@ from testbed.recipes.cache import Cache
 from testbed.recipes.pool import Pool
 from testbed.recipes.stack import PROGRAM_ACCOUNT, RECIPES
 from testbed.recipes.web import PATIENCE_S, Proxy, Workers
+from testbed.repository import ROOT
 
 pytestmark = [pytest.mark.proof, pytest.mark.timeout(1200)]
 
@@ -107,6 +108,27 @@ def test_a_crash_leaves_no_unverified_value(stack):
     until(lambda: stack.value() > stack.owners_value, daemon.output)
     daemon.kill()
     until(lambda: stack.value() == stack.owners_value, lambda: stack.iace("status").stdout)
+
+
+@pytest.mark.parametrize("stack", [Workers], indirect=True)
+def test_the_timers_unit_rolls_back_a_trial(stack):
+    """It does so before the background process would, which a reboot ends too."""
+    daemon = stack.govern()
+    until(lambda: "GOVERNING" in daemon.output(), daemon.output)
+    stack.iace("proposals", "try", "workers=6", "--no-wait", "--reason", "test")
+    until(lambda: stack.value() == 6, daemon.output)
+    daemon.kill()
+    released = stack.iace("release", "--before", "90s", "--config", "iace.toml", unit="iace-release")
+    assert (released.returncode, "is rolled back" in released.stdout) == (0, True), released.stdout + released.stderr
+    until(lambda: stack.value() == stack.owners_value, lambda: released.stdout)
+
+
+@pytest.mark.parametrize("key", ["KillMode", "MemoryMax", "TasksMax", "LimitNOFILE"])
+def test_a_rollback_has_the_conditions_of_a_step(key):
+    """A program that a restart script has started survives the end of either unit, and fits into both."""
+    units = [(ROOT / "deploy" / f"{name}.service").read_text() for name in ("iace", "iace-release")]
+    step, rollback = (re.findall(rf"^{key}=(.*)", unit, re.MULTILINE) for unit in units)
+    assert step == rollback != []
 
 
 @pytest.mark.parametrize("stack", [Cache], indirect=True)
