@@ -730,6 +730,7 @@ class Observation:
         reported_gravity: None unless a QECS cluster brings its own.
         bad_state: the plant's own word for its state, such as "CRITICAL", if that is an alarm; else "".
         unreadable: why each declared KPI without a value has none, such as "is null".
+        blind: those of them that are missing for a cause in the monitoring, which says nothing of the program.
     """
 
     tick: int
@@ -746,6 +747,7 @@ class Observation:
     reported_gravity: ReportedGravity | None = None
     bad_state: str = ""
     unreadable: Mapping[str, str] = field(default_factory=dict)
+    blind: frozenset[str] = frozenset()
 
 
 def fleet_of(observation: Observation) -> tuple[Fleet, Topology]:

@@ -214,6 +214,7 @@ class Assessed(Stimulus):
     nodes_governed: bool = False
     published: Mapping[str, float] = field(default_factory=dict)
     in_doubt: WritesInDoubt = NO_DOUBT
+    blind: frozenset[str] = frozenset()  # the KPIs that are missing for a cause in the monitoring
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,5 +1,7 @@
 """Checks the declared KPIs and parameters."""
 
+import json
+import math
 import re
 from collections.abc import Iterator, Mapping
 
@@ -9,7 +11,7 @@ from controller.runtime.suggestions import suggestion
 from metrics.kpi import Limit, Side
 from metrics.notation import PLAIN
 from metrics.parameters import PARAMETER_BOUNDS
-from metrics.readings import VALUE_MAX
+from metrics.readings import VALUE_MAX, as_reading
 
 _DECLARED_NAME = re.compile(r"[A-Za-z][A-Za-z0-9_-]{0,63}")
 _NAME_RULE = "expected a name of up to 64 letters, digits, _ and -, that begins with a letter"
@@ -88,6 +90,24 @@ def _queries(config: Config) -> Problems:
             yield f"kpi.{name}", "needs its PromQL: set query"
         elif table.query is not None and not has_prometheus:
             yield f"kpi.{name}.query", _NEEDS_PROMETHEUS
+        elif table.query is not None and (problem := _alert_problem(table.query)):
+            yield f"kpi.{name}.query", problem
+
+
+def _alert_problem(query: str) -> str:
+    """Why the expression of an alert is no KPI, with what to write instead; "" for any other query."""
+    from controller.readers.prometheus.query_parts import QueryParts  # noqa: PLC0415 - only a program needs it
+
+    if (comparison := QueryParts.of(query).comparison) is None:
+        return ""
+    value, operator, threshold = comparison
+    if not math.isnan(as_reading(value)):  # as in 5 < lag
+        value, operator, threshold = threshold, operator.translate(str.maketrans("<>", "><")), value
+    side = {">": "at_most", "<": "at_least"}.get(operator[0])
+    remedy = "leave the comparison out, and set side and healthy"
+    if side and not math.isnan(as_reading(threshold)):
+        remedy = f'write query = {json.dumps(value, ensure_ascii=False)}, side = "{side}" and healthy = {threshold}'
+    return f"has a value only while its comparison holds, as an alert does: {remedy}"
 
 
 def _parameters(config: Config) -> Problems:

@@ -157,6 +157,7 @@ def _program_settings(config: Config) -> dict[str, object]:
         "load": config.plant.load or "",
         "verify_s": max([healing.verify_s, *responses_s]),
         "response_ticks": config.response_ticks,
+        "is_scraped": config.plant.kind == "program",
         "sets_singly": config.has_setters,
         "delay_factor": max(1.0, settle_factor) if "settle_ticks" in healing.model_fields_set else 1.0,
     }

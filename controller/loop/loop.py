@@ -300,7 +300,7 @@ class Loop:
         finally:  # telemetry continues if the journal fails
             assessment = self._assess_and_publish(_mark_if_doubted(observation, self.governor), phase, nodes)
         assessed = Assessed(assessment, observation.parameters, lag_s, nodes_governed=True, published=observation.kpis)
-        self.submit(replace(assessed, in_doubt=writes_in_doubt(self.plant)))
+        self.submit(replace(assessed, in_doubt=writes_in_doubt(self.plant), blind=observation.blind))
         return ProcessedTick(observation, assessment)
 
     def _with_governor_time(self, observation: Observation) -> Observation:

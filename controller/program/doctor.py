@@ -20,7 +20,7 @@ from controller.runtime.plant import Plant
 from controller.runtime.suggestions import suggestion
 from metrics.errors import IaceError, PlantError, UnsupportedError
 from metrics.number_text import counted
-from metrics.observation import Capability
+from metrics.observation import Capability, Observation
 from metrics.parameters import Parameters
 from metrics.readings import as_reading, why_unreadable
 
@@ -49,6 +49,7 @@ def check_program(config: Config, plant: Plant) -> str:
             config = paced(config, info.interval_s, info.windows_s)
             noise = noise_of(config, source, time.monotonic() + timeout_s)
             kpi_problems += _load_problems(config, source, timeout_s)
+            kpi_problems += _unknown_metrics(config, source, latest, time.monotonic() + timeout_s)
             warnings += _mixed_targets(config, source, time.monotonic() + timeout_s)
     remedies = (
         (kpi_problems, _QUERY if config.plant.kind == "program" else _PUBLISH),
@@ -68,6 +69,16 @@ def _load_problems(config: Config, source: PrometheusKpis, timeout_s: float) -> 
     ends_s = time.monotonic() + timeout_s
     problem = source.queries.read([load], source.queries.prometheus.now_s(ends_s), ends_s)[load].problem
     return [f"plant.load {problem}"] if problem else []
+
+
+def _unknown_metrics(config: Config, source: PrometheusKpis, latest: Observation, ends_s: float) -> Iterator[str]:
+    """Find the misspelt metrics that `or vector(0)` hides."""
+    now_s = source.queries.prometheus.now_s(ends_s)
+    for name, table in config.kpi.items():
+        if name not in latest.unreadable and (
+            names := source.queries.unknown_metrics(table.query or "", now_s, ends_s)
+        ):
+            yield f"the KPI {name} reads {listed(names)}, of which Prometheus has had nothing for a day"
 
 
 def _mixed_targets(config: Config, source: PrometheusKpis, ends_s: float) -> Iterator[str]:

@@ -80,7 +80,8 @@ class PrometheusKpis(KpiSource):
         self._tick = tick
         unreadable = {name: readings[name].problem for name in self._by_kpi if readings[name].problem}
         kpis = {name: reading.value for name, reading in readings.items()}
-        return (Observation(tick, tick * interval_s, time.monotonic(), kpis, unreadable=unreadable),)
+        blind = frozenset(name for name in unreadable if readings[name].is_blind)
+        return (Observation(tick, tick * interval_s, time.monotonic(), kpis, unreadable=unreadable, blind=blind),)
 
     def readings(self, at_s: float, ends_s: float) -> dict[str, Reading]:
         """The reading of each KPI at a time of Prometheus, and that of the load under its query."""

@@ -8,6 +8,7 @@ from typing import NamedTuple
 
 from controller.config.secrets import plant_headers
 from controller.config.settings import PlantSettings
+from controller.program.quiet_counters import PAST, target_query, without_events
 from controller.readers.prometheus.prometheus_client import (
     Moment,
     Prometheus,
@@ -26,17 +27,19 @@ USUAL_INTERVAL_S = 15.0  # until a series shows its own
 STALE_INTERVALS = 3.0
 STALE_MIN_S = 10.0  # a busy Prometheus, or a remote write, delivers samples late
 _LABELS_NAMED = 3
+_FOR_ABSENCE = frozenset({"absent", "absent_over_time"})
 
 
 class Reading(NamedTuple):
     """A number; NaN with a `problem`, which is the end of a sentence that begins with its name.
 
-    `age_s` is the time since its oldest metric was scraped.
+    `age_s` is the time since its oldest metric was scraped. With `is_blind`, the problem says nothing of the program.
     """
 
     value: float = math.nan
     problem: str = ""
     age_s: float = 0.0
+    is_blind: bool = False
 
 
 class Queries:
@@ -71,17 +74,67 @@ class Queries:
 
     def read(self, queries: Iterable[str], now_s: float, ends_s: float) -> dict[str, Reading]:
         """The reading of each query at this time of Prometheus; `PlantError` if it answers none."""
-        answers = {query: self.prometheus.send_instant(query, now_s, ends_s) for query in dict.fromkeys(queries)}
-        ages_s = self._ages_s(self._selectors(answers), now_s, ends_s)
-        return {query: self._reading(query, answer, ages_s) for query, answer in answers.items()}
+        moment = Moment(self.prometheus, now_s, ends_s)
+        readings, ages_s = self._read_as_written(queries, moment)
+        # An exporter is up even if its program is dead, and then has none of that program's series.
+        selectors = self._selectors(readings)
+        is_any_alive = bool(ages_s) or len(selectors) == 1
+        for query, reading in readings.items():
+            parts = self.parts(query)
+            missing = set(parts.selectors) - ages_s.keys()
+            is_unproven = missing == set(parts.selectors) != set() and _FOR_ABSENCE.isdisjoint(parts.functions)
+            if is_unproven and "vector" in parts.functions and is_any_alive and not reading.problem:
+                is_unproven = not any(self._is_up(selector, moment, may_be_new=True) for selector in missing)
+            if is_unproven and not reading.is_blind:
+                readings[query] = Reading(problem=_no_series(parts.selectors[0]))
+            if missing and readings[query].problem and not reading.is_blind:
+                quiet = without_events(query, parts, missing, lambda s: is_any_alive and self._is_up(s, moment))
+                readings[query] = (quiet != query and self._quiet_reading(quiet, moment)) or readings[query]
+        return readings
+
+    def unknown_metrics(self, query: str, now_s: float, ends_s: float) -> list[str]:
+        """The metrics of a query of which Prometheus has lately had no series at all."""
+        names = sorted({selector.name for selector in self.parts(query).selectors if selector.name})
+        asked = {name: f"count(last_over_time({Selector(name, ())}[{PAST}]))" for name in names}
+        moment = Moment(self.prometheus, now_s, ends_s)
+        return [name for name, count in asked.items() if self._number(count, moment, if_failing=1.0) is None]
+
+    def _read_as_written(
+        self, queries: Iterable[str], moment: Moment
+    ) -> tuple[dict[str, Reading], dict[Selector, float]]:
+        """The readings, and the age of each selector that has a series."""
+        send = self.prometheus.send_instant
+        answers = {query: send(query, moment.now_s, moment.ends_s) for query in dict.fromkeys(queries)}
+        ages_s = self._ages_s(answers, moment.now_s, moment.ends_s)
+        return {query: self._reading(query, answer, ages_s, moment) for query, answer in answers.items()}, ages_s
+
+    def _quiet_reading(self, query: str, moment: Moment) -> Reading | None:
+        """The reading of a query in which quiet counters are 0; None if it has no value either."""
+        readings, ages_s = self._read_as_written([query], moment)
+        is_alive = bool(ages_s) or not self.parts(query).selectors
+        return readings[query] if is_alive and not readings[query].problem else None
+
+    def _is_up(self, selector: Selector, moment: Moment, *, may_be_new: bool = False) -> bool:
+        return self._number(target_query(selector, may_be_new=may_be_new), moment) == 1.0
+
+    def _number(self, query: str, moment: Moment, if_failing: float | None = None) -> float | None:
+        try:
+            samples = self.prometheus.send_instant(query, moment.now_s, moment.ends_s).result()
+        except PlantError:
+            return if_failing
+        return samples[0].value if samples else None
 
     def _selectors(self, queries: Iterable[str]) -> list[Selector]:
         return list(dict.fromkeys(selector for query in queries for selector in self.parts(query).selectors))
 
-    def _ages_s(self, selectors: Iterable[Selector], now_s: float, ends_s: float) -> dict[Selector, float]:
+    def _ages_s(self, queries: Iterable[str], now_s: float, ends_s: float) -> dict[Selector, float]:
         """The age of the latest sample of each selector that has one. Prometheus repeats it for five minutes."""
         send = self.prometheus.send_instant
-        answers = {selector: send(f"max(timestamp({selector}))", now_s, ends_s) for selector in selectors}
+        read_at_s: dict[Selector, float] = {}
+        for query in queries:
+            for selector, offset_s in self.parts(query).offsets_s.items():
+                read_at_s[selector] = max(now_s - offset_s, read_at_s.get(selector, -math.inf))
+        answers = {selector: send(f"max(timestamp({selector}))", at_s, ends_s) for selector, at_s in read_at_s.items()}
         ages_s = {}
         for selector, answer in answers.items():
             try:
@@ -92,7 +145,7 @@ class Queries:
                 ages_s[selector] = 0.0
                 continue
             if samples:
-                ages_s[selector] = now_s - samples[0].value
+                ages_s[selector] = read_at_s[selector] - samples[0].value
         self._learn_intervals(ages_s.keys() - self._intervals_s.keys(), now_s, ends_s)
         return ages_s
 
@@ -101,18 +154,26 @@ class Queries:
             with suppress(PlantError):  # the series may be new
                 self._intervals_s[selector] = scrape_interval_s(selector, Moment(self.prometheus, now_s, ends_s))
 
-    def _reading(self, query: str, answer: Future[list[Sample]], ages_s: Mapping[Selector, float]) -> Reading:
+    def _reading(
+        self, query: str, answer: Future[list[Sample]], ages_s: Mapping[Selector, float], moment: Moment
+    ) -> Reading:
         try:
             samples = answer.result()
         except TokenRefusedError:
             raise
         except PlantError as error:
-            return Reading(problem=f"has a query that fails: {getattr(error, 'reason', error)}")
-        problem = self._staleness(query, ages_s) or self._shape_problem(query, samples, ages_s)
-        if problem:
-            return Reading(problem=problem)
+            return Reading(problem=f"has a query that fails: {getattr(error, 'reason', error)}", is_blind=True)
+        if problem := self._staleness(query, ages_s):
+            # If Prometheus has scraped nothing at all lately, as after its restart, the program may be well.
+            scraped_s = self._number("max(timestamp(up))", moment) or math.inf
+            return Reading(problem=problem, is_blind=moment.now_s - scraped_s > self._stale_s(query))
+        if problem := self._shape_problem(query, samples, ages_s):
+            return Reading(problem=problem, is_blind=len(samples) > 1)
         age_s = max((ages_s.get(selector, 0.0) for selector in self.parts(query).selectors), default=0.0)
         return Reading(as_reading(samples[0].value), age_s=age_s)
+
+    def _stale_s(self, query: str) -> float:
+        return max(STALE_INTERVALS * (self.interval_s(query) or USUAL_INTERVAL_S), STALE_MIN_S)
 
     def _staleness(self, query: str, ages_s: Mapping[Selector, float]) -> str:
         """Why the value of a query would not be of the present; a rate lasts for its window after a target has died."""
@@ -122,8 +183,6 @@ class Queries:
             if ages_s.get(selector, 0.0) > max(STALE_INTERVALS * interval_s, STALE_MIN_S):
                 age = duration(ages_s[selector])
                 return f"is stale: the latest sample of {selector} is {age} old; check its target in Prometheus"
-        if parts.selectors and not parts.expects_absence and ages_s.keys().isdisjoint(parts.selectors):
-            return _no_series(parts.selectors[0])
         return ""
 
     def _shape_problem(self, query: str, samples: list[Sample], ages_s: Mapping[Selector, float]) -> str:

@@ -1,4 +1,4 @@
-image: iace:4.0.0 # the registry to which you have pushed what the Dockerfile builds
+image: iace:4.1.0 # the registry to which you have pushed what the Dockerfile builds
 imagePullPolicy: ""
 imagePullSecrets: [] # such as [{name: registry}]
 

@@ -49,6 +49,7 @@ class HealingPolicy(HealingDefaults):
     groups: tuple[Group, ...] = ()  # only if there are several
     delay_factor: float = 1.0  # on the longest delay that the search allows for
     response_ticks: int = 0  # after which any step has shown; 0 if that follows from `settle_ticks`
+    is_scraped: bool = False  # whether the KPIs come from a Prometheus, whose silence says nothing of the system
     sets_singly: bool = False  # whether each parameter has a command or a file of its own
 
     def group_of(self, names: Iterable[str]) -> str:

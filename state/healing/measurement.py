@@ -43,6 +43,7 @@ class Measurements:
         # The latest values of each KPI since its first one, in the ticks in which any KPI was known.
         self._readings: dict[str, deque[float]] = {}
         self._readings_kept = BLIND_FACTOR * policy.baseline_ticks
+        self._known_before: set[str] = set()  # the KPIs that have had a value before the trial
         self._incomplete_ticks = 0  # in a row
         self._complete_at_s = 0.0
         self._now_s = 0.0
@@ -54,6 +55,7 @@ class Measurements:
         self._note_readings()
         if not on_trial:
             self._select()
+            self._known_before = set(self._readings)
         self.recent.add(self.known, self.judged)
         self.settled.add(self.known, self.judged)
         self.kpis = complete(self.known, self.judged, self._limits)
@@ -77,6 +79,17 @@ class Measurements:
         """The unknown KPIs, if that has lasted."""
         has_lasted = self._incomplete_ticks >= READINGS_MIN and self._now_s - self._complete_at_s >= self._tolerated_s
         return self.unknown if has_lasted else ()
+
+    @property
+    def appeared_broken(self) -> tuple[str, ...]:
+        """The owner's KPIs whose first values come in a trial and are broken, as those of a new counter are."""
+        new = (target for target in self._limits.own if target.name not in self._known_before)
+        latest = ((target, list(self._readings.get(target.name, ()))[-READINGS_MIN:]) for target in new)
+        return tuple(
+            target.name
+            for target, values in latest
+            if len(values) == READINGS_MIN and all(target.excess(value) > 0.0 for value in values)
+        )
 
     @property
     def unverified(self) -> tuple[str, ...]:

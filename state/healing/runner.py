@@ -86,7 +86,9 @@ class TrialRunner:
             self._measurements.excuse_silence()  # the command may be restarting the program
             return
         is_steady = self._follow_writes(draft, moment)
-        if vanished := self._measurements.vanished:
+        if (vanished := self._measurements.vanished) and tick.blind.issuperset(vanished):
+            self._leave_blindness(draft)
+        elif vanished:
             self._leave_silence(draft, moment, vanished)
         elif draft.state.healing is None or draft.state.healing.vanished is None:
             trial.stepped_back_s = None
@@ -106,18 +108,28 @@ class TrialRunner:
 
     def advance_unmeasured(self, draft: Draft, moment: Moment, *, is_connected: bool) -> None:
         """Go on although no tick comes, so that all KPIs have vanished."""
+        is_blind = self._policy.is_scraped
         if self.writes.is_sent:
             self._follow_writes(draft, moment)
-            self._leave_silence(draft, moment, self._measurements.judged)
+            if is_blind:
+                self._leave_blindness(draft)
+            else:
+                self._leave_silence(draft, moment, self._measurements.judged)
         else:  # a new process has not reached the system's KPIs yet
             trial = self.trial
-            if trial.stage is Stage.APPLYING and trial.proposed == self.writes.shown and not self.strategy.is_final:
+            is_unjudged = trial.stage is Stage.APPLYING and trial.proposed == self.writes.shown
+            if is_unjudged and not self.strategy.is_final and not is_blind:
                 # No tick has come since this step, so it may be what has silenced them.
                 before, _ = trial.journaled.latest_step()
                 self._note_vanished(draft, self._measurements.judged, Parameters.of(before), trial.proposed)
             self.reconcile(draft, moment.received_s, RESTART)
         if not is_connected:
-            self.roll_back(draft, BLIND, RollbackFault.PLANT)
+            self.roll_back(draft, BLIND, RollbackFault.NEITHER if is_blind else RollbackFault.PLANT)
+
+    def _leave_blindness(self, draft: Draft) -> None:
+        """Take back a trial that cannot be watched. That says nothing of its values, so they are tried again."""
+        if not self.strategy.is_final:
+            self.roll_back(draft, "Prometheus gives no usable KPIs; IACE tries again once it does")
 
     def _follow_writes(self, draft: Draft, moment: Moment) -> bool:
         """Verify the latest write, and look for values of others; returns whether the latest step simply applies."""
@@ -404,6 +416,11 @@ class TrialRunner:
         is_fresh = (
             bool(self.writes.shown) and tick.lag_s <= EVIDENCE_MAX_S
         )  # a backlog is no evidence about the present
+        if appeared := self._measurements.appeared_broken:
+            self.roll_back(
+                draft, f"{self._policy.limits.labels(appeared)} has appeared outside its limit", RollbackFault.VALUES
+            )
+            return
         trial.unread_ticks = 0 if self.writes.shown else trial.unread_ticks + 1
         if self._policy.sets_singly and trial.unread_ticks >= self._policy.measure_ticks:
             self.roll_back(draft, "its values cannot be read any more", RollbackFault.PLANT)

@@ -48,6 +48,7 @@ class ScriptedProgram(KpiSource):
         self.values = {"workers": 10, "cache": 1024}
         self.outcomes = []
         self.is_readable = True
+        self.outage = ""  # of its Prometheus
         self.now_s = 0
         self.due = []
         self._noise = random.Random(0)
@@ -66,6 +67,10 @@ class ScriptedProgram(KpiSource):
         self.values["cache"] = int(text[:-1]) * (1024 if text.endswith("g") else 1)
 
     def observe(self, *_):
+        if self.outage == "no answer":
+            return []
+        if self.outage:
+            return [Observation(self.now_s, float(self.now_s), float(self.now_s), {}, blind=frozenset({"wait_ms"}))]
         needed = 20.0 if self.now_s >= TROUBLE_S else 6.0
         wait_ms = 95.0 * needed / self.values["workers"] * self._noise.lognormvariate(0.0, 0.03)
         return [Observation(self.now_s, float(self.now_s), float(self.now_s), {"wait_ms": wait_ms})]
@@ -96,7 +101,8 @@ class ScriptedProgram(KpiSource):
 class GovernedScripts(LoopStage):
     """The daemon of such a program. Use it in `with`."""
 
-    def __init__(self, directory, *, has_get=True):
+    def __init__(self, directory, *, has_get=True, kind="http"):
+        self._kind = kind
         self.program = program = ScriptedProgram(directory, has_get)
         setter = {"file": str(program.file), "line": "cache = {value}", "reload": ["reload"]}
         self.tables = {
@@ -135,8 +141,10 @@ class GovernedScripts(LoopStage):
 
     def _new_plant(self, on_trial):
         declarations = {
-            "plant": {"kind": "http", "url": "http://program.invalid"},
-            "kpi": {"wait_ms": {"side": "at_most", "healthy": 100}},
+            "plant": {"kind": self._kind, "url": "http://program.invalid"},
+            "kpi": {
+                "wait_ms": {"side": "at_most", "healthy": 100} | ({"query": "wait"} if self._kind == "program" else {})
+            },
             "parameters": self.tables,
         }
         self._config = loader.load(None, declarations).as_program()

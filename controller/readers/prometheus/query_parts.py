@@ -1,7 +1,11 @@
-"""Finds the selectors and the window of any PromQL query. Whether the query is valid is up to Prometheus."""
+"""Finds the selectors, the window and the comparison of any PromQL query. Whether it is valid is up to Prometheus."""
 
+import ast
+import operator
 import re
+from collections.abc import Callable, Mapping
 from contextlib import suppress
+from dataclasses import dataclass
 from typing import NamedTuple, Self
 
 from controller.readers.prometheus.promql import QUOTED, Selector, parse_selector
@@ -10,59 +14,162 @@ _BRACES = rf"\{{(?:{QUOTED}|[^}}\"'`])*\}}"
 _TOKEN = re.compile(
     rf"""{QUOTED} | \#.*
     | (?i:by|without|on|ignoring|group_left|group_right) \s* \( (?:{QUOTED}|[^)])* \)
-    | \[ (?P<range>[^\]:]*) (?P<step>:[^\]]*)? \]
+    | \[ (?P<range>[^\]:]*) (?::[^\]]*)? \]
+    | (?i:offset) \s* (?P<offset> -?\s*[0-9.][\w.]* | \( [^()]* \) )
     | [0-9.][\w.]*
-    | (?P<function>[A-Za-z_]\w*) \s* \(
+    | (?P<comparison>[<>]=?|[=!]=) (?P<bool>\s*(?i:bool)\b)?
+    | (?P<set_operator>(?i:and|or|unless)) \b
+    | (?P<function>[A-Za-z_]\w*)? \s* (?P<opening>\() | (?P<closing>\))
     | (?P<selector> [A-Za-z_:][\w:]* (?:\s*{_BRACES})? | {_BRACES} )""",
     re.VERBOSE,
 )
 _DURATION = re.compile(r"([0-9.]+)(ms|[smhdwy]|)")
+_DURATIONS = re.compile(r"(?:[0-9.]+(?:ms|[smhdwy]|))+")
 _SECONDS = {"ms": 0.001, "": 1, "s": 1, "m": 60, "h": 3600, "d": 86_400, "w": 604_800, "y": 31_536_000}
+_OPERATORS: Mapping[type, Callable[[float, float], float]] = {
+    ast.Add: operator.add,
+    ast.Sub: operator.sub,
+    ast.Mult: operator.mul,
+    ast.Div: operator.truediv,
+}
 # Operators, and the aggregations that may stand before `by` without a parenthesis.
 _KEYWORDS = re.compile(
-    r"and|or|unless|bool|offset|atan2|inf|nan|group_left|group_right"
+    r"bool|offset|atan2|inf|nan|group_left|group_right"
     r"|sum|min|max|avg|group|stddev|stdvar|count|count_values|bottomk|topk|quantile|limitk|limit_ratio",
     re.IGNORECASE,
 )
-_FOR_MISSING_SERIES = frozenset({"vector", "absent", "absent_over_time"})
+_OF_COUNTERS = frozenset({"rate", "irate", "increase"})
+
+
+class Counter(NamedTuple):
+    """A call such as `rate(errors[1m])`, with its place in the query, and that of its selector."""
+
+    selector: Selector
+    call: slice
+    argument: slice
+
+
+class Comparison(NamedTuple):
+    """A query that ends in a comparison, as an alert does."""
+
+    value: str
+    operator: str
+    threshold: str
+
+
+@dataclass(slots=True)
+class _Use:
+    """A selector at one place, with the ranges and offsets around it."""
+
+    selector: Selector
+    place: slice
+    range_s: float = 0.0
+    offset_s: float = 0.0
 
 
 class QueryParts(NamedTuple):
     """What a query reads.
 
     Attributes:
-        window_s: the time over which its value is a mean; 0 without a range.
-        expects_absence: whether its author has given it a value for the case that there are no series.
+        offsets_s: how far back it reads each of its selectors, at least.
+        window_s: how old the events may be that its value shows; 0 without a range. A part with a larger offset than
+            the others is only a baseline, and does not count.
+        functions: those that it calls.
+        comparison: None unless it has a value only while a condition holds.
 
     >>> parts = QueryParts.of('sum by (le) (rate(http_seconds_bucket{job="a[1h]"}[1m30s])) > bool 0.5')
     >>> [str(selector) for selector in parts.selectors], parts.window_s
     (['http_seconds_bucket{job="a[1h]"}'], 90.0)
     """
 
-    selectors: tuple[Selector, ...]
+    offsets_s: Mapping[Selector, float]
     window_s: float
-    expects_absence: bool
+    functions: frozenset[str]
+    counters: tuple[Counter, ...]
+    comparison: Comparison | None
+
+    @property
+    def selectors(self) -> tuple[Selector, ...]:
+        """All of them, each once."""
+        return tuple(self.offsets_s)
 
     @classmethod
     def of(cls, query: str) -> Self:
         """Read a query."""
-        selectors: dict[Selector, None] = {}
-        range_s = subquery_s = 0.0
-        functions = set()
+        uses: list[_Use] = []
+        latest: list[_Use] = []  # those of the operand that has just ended
+        openings: list[tuple[re.Match[str], int]] = []
+        counters, functions = [], set()
         for token in _TOKEN.finditer(query):
-            if token["function"]:
-                functions.add(token["function"])
-            elif token["range"] and token["step"] is not None:
-                subquery_s = max(subquery_s, _seconds(token["range"]))
-            elif token["range"]:
-                range_s = max(range_s, _seconds(token["range"]))
+            if token["opening"]:
+                functions.add(token["function"] or "")
+                openings.append((token, len(uses)))
+            elif token["closing"] and openings:
+                opening, first = openings.pop()
+                latest = uses[first:]
+                if opening["function"] in _OF_COUNTERS and len(latest) == 1:
+                    counters.append(Counter(latest[0].selector, slice(opening.start(), token.end()), latest[0].place))
+            elif token["range"] or token["offset"]:
+                for use in latest:
+                    use.range_s += _seconds(token["range"] or "0")
+                    use.offset_s += _seconds(token["offset"] or "0")
             elif token["selector"] and not _KEYWORDS.fullmatch(token["selector"]):
                 with suppress(ValueError):
-                    selectors[parse_selector(token["selector"])] = None
-        return cls(tuple(selectors), range_s + subquery_s, not _FOR_MISSING_SERIES.isdisjoint(functions))
+                    latest = [_Use(parse_selector(token["selector"]), slice(*token.span()))]
+                    uses += latest
+        delay_s = min((use.offset_s for use in uses), default=0.0)
+        window_s = max((use.range_s for use in uses if use.offset_s == delay_s), default=0.0) + max(delay_s, 0.0)
+        offsets_s: dict[Selector, float] = {}
+        for use in uses:
+            offsets_s[use.selector] = min(use.offset_s, offsets_s.get(use.selector, use.offset_s))
+        return cls(offsets_s, window_s, frozenset(functions), tuple(counters), _comparison(query))
+
+
+def _comparison(query: str) -> Comparison | None:
+    """The comparison that decides whether a query has a value. One after `and` only guards it, as against a 0."""
+    query, depth = query.strip(), 0
+    comparison, end = None, len(query)
+    for token in _TOKEN.finditer(query):
+        depth += bool(token["opening"]) - bool(token["closing"])
+        if depth:
+            continue
+        if token["set_operator"]:
+            if token["set_operator"].lower() == "or":
+                return None
+            end = min(end, token.start())
+        elif token["comparison"] and not token["bool"] and token.start() < end:
+            comparison = token
+    if comparison is not None:
+        value, threshold = query[: comparison.start()], query[comparison.end() : end]
+        return Comparison(" ".join(value.split()), comparison["comparison"], threshold.strip())
+    first = query[:end].strip()
+    return _comparison(first[1:-1]) if _is_enclosed(first) else None
+
+
+def _is_enclosed(query: str) -> bool:
+    """Whether one pair of parentheses is around all of a query."""
+    depth = 0
+    for token in _TOKEN.finditer(query) if query.startswith("(") else ():
+        depth += bool(token["opening"]) - bool(token["closing"])
+        if not depth:
+            return token.end() == len(query)
+    return False
 
 
 def _seconds(duration: str) -> float:
-    with suppress(ValueError):
-        return sum(float(number) * _SECONDS[unit] for number, unit in _DURATION.findall(duration))
+    """A duration, or arithmetic on durations; 0 for anything else."""
+
+    def number(match: re.Match[str]) -> str:
+        return repr(sum(float(count) * _SECONDS[unit] for count, unit in _DURATION.findall(match[0])))
+
+    with suppress(ValueError, SyntaxError, ZeroDivisionError, RecursionError):
+        return _evaluated(ast.parse(_DURATIONS.sub(number, duration).strip(), mode="eval").body)
     return 0.0
+
+
+def _evaluated(node: ast.expr) -> float:
+    if isinstance(node, ast.BinOp) and type(node.op) in _OPERATORS:
+        return _OPERATORS[type(node.op)](_evaluated(node.left), _evaluated(node.right))
+    if not isinstance(value := ast.literal_eval(node), float):
+        raise ValueError(value)  # noqa: TRY004 - as `literal_eval` does
+    return value

@@ -21,11 +21,14 @@ class Exporter(Stack):
     recipe = "redis"
 
     def start(self):
+        stack, self.is_troubled = self, True
         stopped_ms = round(1000 * time.time())
 
         class Handler(BaseHTTPRequestHandler):
             def do_GET(self):
                 text = f'wait{{pod="a"}} 3\nwait{{pod="b"}} 5\nzero 0\nold 1 {stopped_ms}\ncount_total {time.time()}\n'
+                text += f'requests_total{{app="shop",code="200"}} {time.time()}\n'
+                text += f"crashes_total {time.time()}\n" if stack.is_troubled else ""
                 self.send_response(200)
                 self.send_header("Content-Type", "text/plain; version=0.0.4")
                 self.end_headers()
@@ -51,6 +54,8 @@ def queries(tmp_path_factory):
             return queries.interval_s("wait")
 
         until(has_interval)
+        stack.is_troubled = False  # as after a restart
+        until(lambda: read(queries, "crashes_total").problem)
         yield queries
         queries.prometheus.close()
 
@@ -66,7 +71,17 @@ def test_it_finds_the_interval_and_the_window(queries):
 
 @pytest.mark.parametrize(
     ("query", "value"),
-    [("max(wait)", 5), ("scalar(min(wait))", 3), ("1 / zero", 1e15), ("sum(errors) or vector(0)", 0)],
+    [
+        ("max(wait)", 5),
+        ("scalar(min(wait))", 3),
+        ("1 / zero", 1e15),
+        ('sum(errors{job="redis"}) or vector(0)', 0),
+        ("sum(crashes_total) or vector(0)", 0),
+        ("absent(errors)", 1),
+        ('sum(rate(requests_total{code=~"5.."}[10s])) / sum(rate(requests_total[10s]))', 0),
+        ('increase(requests_total{app="shop",code="503"}[10s])', 0),
+        ("sum(rate(crashes_total[1s]))", 0),
+    ],
 )
 def test_a_query_gives_its_number(queries, query, value):
     reading = read(queries, query)
@@ -79,6 +94,10 @@ def test_a_query_gives_its_number(queries, query, value):
         ("wait", "has 2 series, which differ in pod"),
         ("max(wiat)", "Prometheus has nothing for wiat"),
         ("max(wait) / max(missing)", "Prometheus has nothing for missing"),
+        ("sum(wiat) or vector(0)", "Prometheus has nothing for wiat"),
+        ('sum(errors{job="dead"}) or vector(0)', "Prometheus has nothing for errors"),
+        ('sum(rate(requests_total{app="dead",code="503"}[10s])) or vector(0)', "Prometheus has nothing for"),
+        ("sum(rate(crahses_total[10s]))", "Prometheus has nothing for crahses_total"),
         ("wait > 100", "check its comparisons"),
         ("rate(count_total[1s])", "its range is too short for a scrape every 2 s"),
         ("zero / zero", "is NaN"),
@@ -92,3 +111,22 @@ def test_a_query_without_one_number_names_the_cause(queries, query, cause):
 
 def test_a_sample_that_prometheus_only_repeats_is_stale(queries):
     assert "is stale: the latest sample of old" in read(queries, "old", ahead_s=60.0).problem
+
+
+@pytest.mark.parametrize(
+    ("query", "ahead_s", "is_blind"), [("wait", 0, True), ("max(wait", 0, True), ("zero", 60, True), ("wiat", 0, False)]
+)
+def test_a_fault_of_the_monitoring_says_nothing_of_the_program(queries, query, ahead_s, is_blind):
+    """That is a query which fails or has two series, and a Prometheus that has scraped nothing lately."""
+    reading = read(queries, query, ahead_s)
+    assert (bool(reading.problem), reading.is_blind) == (True, is_blind)
+
+
+def test_an_offset_makes_no_sample_stale(queries):
+    assert read(queries, "max(wait offset 1m)", ahead_s=60.0).value == 5
+
+
+def test_the_doctor_finds_a_misspelt_metric_behind_a_zero(queries):
+    ends_s = time.monotonic() + 30
+    query = "(sum(rate(crahses_total[1m])) or sum(rate(crashes_total[1m])) or vector(0)) / max(wait)"
+    assert queries.unknown_metrics(query, queries.prometheus.now_s(ends_s), ends_s) == ["crahses_total"]

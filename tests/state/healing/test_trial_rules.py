@@ -258,6 +258,15 @@ def test_a_gain_does_not_buy_a_breach_of_a_limit_of_zero():
     assert "refused outside a limit that held" in proposal.reason
 
 
+def test_a_kpi_that_first_appears_outside_its_limit_counts_against_the_step():
+    """Rule 4: a counter of errors may not exist before the first one."""
+    stage = GovernedProgram(Program(refuses_above=10.0, unknown="refused"))
+    while stage.program.values["workers"] <= OWNERS["workers"]:
+        stage.tick()
+    stage.program.unknown = ""
+    assert stage.until(E.ROLLBACK_INTENDED, 10).data["reason"] == "refused has appeared outside its limit"
+
+
 def test_it_heals_by_the_known_kpis_and_verifies_nothing():
     """Rule 5: a person's values are kept only for a gain that can be measured."""
     stage = healed(unknown="refused")

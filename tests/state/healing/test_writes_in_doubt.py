@@ -9,6 +9,7 @@ from scripted_program import CONTENT, MEGABYTE, GovernedScripts
 
 from state.action import Pause, TryParameters
 from state.healing.runner import PARTLY_REPLACED
+from state.journal.records import RollbackFault
 from state.machine.event import EventKind as E
 
 OUTCOMES = st.lists(st.sampled_from(("", "", "slow", "late", "failed", "failed late", "orphaned")), max_size=8)
@@ -134,6 +135,19 @@ def test_a_trial_whose_value_cannot_be_read_any_more_is_rolled_back_and_pages(st
     stage.program.is_readable = False
     stage.until(E.ROLLBACK_FAILED, 60)
     assert stage.program.values["workers"] == 10
+
+
+@pytest.mark.parametrize("outage", ["two series", "no answer"])
+def test_a_fault_of_prometheus_blames_no_step(tmp_path, outage):
+    """The trial is rolled back, and the next one heals."""
+    with GovernedScripts(tmp_path, kind="program") as stage:
+        while stage.program.values["workers"] <= 10:
+            stage.tick()
+        stage.program.outage = outage
+        assert stage.until(E.ROLLBACK_INTENDED, 20).data["fault"] == RollbackFault.NEITHER
+        stage.program.outage = ""
+        assert stage.until(E.TRIAL_KEPT, 600).data["healed"]
+        assert not stage.of(E.KPIS_VANISHED)
 
 
 def test_a_pause_during_a_slow_command_is_followed_by_the_rollback(stage):
