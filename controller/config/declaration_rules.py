@@ -100,12 +100,12 @@ def _alert_problem(query: str) -> str:
 
     if (comparison := QueryParts.of(query).comparison) is None:
         return ""
-    value, operator, threshold = comparison
+    value, operator, threshold, is_alone = comparison
     if not math.isnan(as_reading(value)):  # as in 5 < lag
         value, operator, threshold = threshold, operator.translate(str.maketrans("<>", "><")), value
     side = {">": "at_most", "<": "at_least"}.get(operator[0])
     remedy = "leave the comparison out, and set side and healthy"
-    if side and not math.isnan(as_reading(threshold)):
+    if side and is_alone and abs(as_reading(threshold)) > 0.0:  # `> 0` may be a filter, and no limit
         remedy = f'write query = {json.dumps(value, ensure_ascii=False)}, side = "{side}" and healthy = {threshold}'
     return f"has a value only while its comparison holds, as an alert does: {remedy}"
 

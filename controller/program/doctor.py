@@ -5,6 +5,7 @@ import time
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import closing, suppress
 from dataclasses import replace
+from difflib import get_close_matches
 
 from controller.cluster.plants.http import HttpPlant
 from controller.cluster.plants.wire import InvalidAnswerError
@@ -24,6 +25,7 @@ from metrics.observation import Capability, Observation
 from metrics.parameters import Parameters
 from metrics.readings import as_reading, why_unreadable
 
+MISSPELT_RATIO = 0.85  # of the similarity of two names; requests_total and errors_total have less
 _START = "start the program or its Prometheus, or correct plant.url and plant.token_file"
 _CORRECT = 'correct the program\'s answers; "Heal a program" in the manual shows them'
 _PUBLISH = "publish each as a number, or correct its name in [kpi.NAME]. A null is fine while nothing can be measured"
@@ -49,7 +51,8 @@ def check_program(config: Config, plant: Plant) -> str:
             config = paced(config, info.interval_s, info.windows_s)
             noise = noise_of(config, source, time.monotonic() + timeout_s)
             kpi_problems += _load_problems(config, source, timeout_s)
-            kpi_problems += _unknown_metrics(config, source, latest, time.monotonic() + timeout_s)
+            misspelt, warnings = _unseen_selectors(config, source, latest, time.monotonic() + timeout_s)
+            kpi_problems += misspelt
             warnings += _mixed_targets(config, source, time.monotonic() + timeout_s)
     remedies = (
         (kpi_problems, _QUERY if config.plant.kind == "program" else _PUBLISH),
@@ -71,14 +74,23 @@ def _load_problems(config: Config, source: PrometheusKpis, timeout_s: float) -> 
     return [f"plant.load {problem}"] if problem else []
 
 
-def _unknown_metrics(config: Config, source: PrometheusKpis, latest: Observation, ends_s: float) -> Iterator[str]:
-    """Find the misspelt metrics that `or vector(0)` hides."""
-    now_s = source.queries.prometheus.now_s(ends_s)
-    for name, table in config.kpi.items():
-        if name not in latest.unreadable and (
-            names := source.queries.unknown_metrics(table.query or "", now_s, ends_s)
-        ):
-            yield f"the KPI {name} reads {listed(names)}, of which Prometheus has had nothing for a day"
+def _unseen_selectors(
+    config: Config, source: PrometheusKpis, latest: Observation, ends_s: float
+) -> tuple[list[str], list[str]]:
+    """The problems and the warnings for selectors that count as 0, although they may be misspelt."""
+    now_s, problems, warnings = source.queries.prometheus.now_s(ends_s), [], []
+    for name in sorted(config.kpi.keys() - latest.unreadable.keys()):
+        unseen = {}
+        with suppress(PlantError):  # a day may be more than this server reads in time
+            unseen = source.queries.unseen_selectors(config.kpi[name].query or "", now_s, ends_s)
+        for selector, metrics in unseen.items():
+            text = f"{name} reads {selector}, which has had no series for a day"
+            similar = get_close_matches(selector.name, metrics, 1, MISSPELT_RATIO)
+            if similar and selector.name not in metrics:
+                problems.append(f"the KPI {text}: did you mean {similar[0]}?")
+            else:
+                warnings.append(f"Warning: {text}. That is right if there was no such event; otherwise correct it")
+    return problems, warnings
 
 
 def _mixed_targets(config: Config, source: PrometheusKpis, ends_s: float) -> Iterator[str]:

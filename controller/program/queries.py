@@ -1,14 +1,14 @@
 """Reads single numbers by the owner's PromQL queries, and says why one has none."""
 
 import math
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from concurrent.futures import Future
 from contextlib import suppress
 from typing import NamedTuple
 
 from controller.config.secrets import plant_headers
 from controller.config.settings import PlantSettings
-from controller.program.quiet_counters import PAST, target_query, without_events
+from controller.program.quiet_counters import PAST, new_target_query, target_of, target_query, without_events
 from controller.readers.prometheus.prometheus_client import (
     Moment,
     Prometheus,
@@ -76,28 +76,51 @@ class Queries:
         """The reading of each query at this time of Prometheus; `PlantError` if it answers none."""
         moment = Moment(self.prometheus, now_s, ends_s)
         readings, ages_s = self._read_as_written(queries, moment)
-        # An exporter is up even if its program is dead, and then has none of that program's series.
-        selectors = self._selectors(readings)
-        is_any_alive = bool(ages_s) or len(selectors) == 1
         for query, reading in readings.items():
             parts = self.parts(query)
-            missing = set(parts.selectors) - ages_s.keys()
-            is_unproven = missing == set(parts.selectors) != set() and _FOR_ABSENCE.isdisjoint(parts.functions)
-            if is_unproven and "vector" in parts.functions and is_any_alive and not reading.problem:
-                is_unproven = not any(self._is_up(selector, moment, may_be_new=True) for selector in missing)
-            if is_unproven and not reading.is_blind:
-                readings[query] = Reading(problem=_no_series(parts.selectors[0]))
-            if missing and readings[query].problem and not reading.is_blind:
-                quiet = without_events(query, parts, missing, lambda s: is_any_alive and self._is_up(s, moment))
-                readings[query] = (quiet != query and self._quiet_reading(quiet, moment)) or readings[query]
+            missing = [selector for selector in parts.selectors if selector not in ages_s]
+            if missing and not reading.is_blind and _FOR_ABSENCE.isdisjoint(parts.functions):
+                try:
+                    readings[query] = self._with_missing(query, reading, missing, moment)
+                except PlantError as error:
+                    readings[query] = _failed(error)
         return readings
 
-    def unknown_metrics(self, query: str, now_s: float, ends_s: float) -> list[str]:
-        """The metrics of a query of which Prometheus has lately had no series at all."""
-        names = sorted({selector.name for selector in self.parts(query).selectors if selector.name})
-        asked = {name: f"count(last_over_time({Selector(name, ())}[{PAST}]))" for name in names}
-        moment = Moment(self.prometheus, now_s, ends_s)
-        return [name for name, count in asked.items() if self._number(count, moment, if_failing=1.0) is None]
+    def unseen_selectors(self, query: str, now_s: float, ends_s: float) -> dict[Selector, list[str]]:
+        """The selectors that have lately had no series, each with its target's metrics; raises `PlantError`."""
+        parts, moment, unseen = self.parts(query), Moment(self.prometheus, now_s, ends_s), {}
+        for selector in parts.selectors if _FOR_ABSENCE.isdisjoint(parts.functions) else ():
+            if selector.name and self._number(f"count(last_over_time({selector}[{PAST}]))", moment) is None:
+                target = target_of(selector)
+                near = target if target.matchers else target.where("__name__", "=~", f"{selector.name[:2]}.*")
+                samples = self.prometheus.send_instant(f"count by (__name__) ({near})", now_s, ends_s).result()
+                unseen[selector] = [sample.labels.get("__name__", "") for sample in samples]
+        return unseen
+
+    def _with_missing(self, query: str, reading: Reading, missing: Sequence[Selector], moment: Moment) -> Reading:
+        """The reading of a query that lacks series. They have had no events, or their program is down."""
+        parts, stale_s = self.parts(query), self._stale_s(query)
+        states = {selector: self._number(target_query(selector, stale_s), moment) for selector in missing}
+        proven = {selector for selector, state in states.items() if state}
+        if 0.0 not in states.values():
+            is_alive = bool(proven) or len(missing) < len(parts.selectors)
+            if not reading.problem and is_alive:
+                return reading
+            if (quiet := without_events(query, parts, missing, proven)) != query:
+                readings, ages_s = self._read_as_written([quiet], moment)
+                if not readings[quiet].problem and (proven or ages_s):
+                    return readings[quiet]
+            named = (selector for selector in missing if target_of(selector).matchers)
+            if not reading.problem and any(self._number(new_target_query(s, stale_s), moment) for s in named):
+                return reading
+        cause = next((selector for selector, state in states.items() if state == 0.0), missing[0])
+        problem = reading.problem if len(missing) < len(parts.selectors) else ""
+        return Reading(problem=problem or _no_series(cause), is_blind=self._has_scraped_nothing(query, moment))
+
+    def _has_scraped_nothing(self, query: str, moment: Moment) -> bool:
+        """Whether Prometheus has had a gap, as after its restart. A program that pushes its metrics has no `up`."""
+        scraped_s = self._number("max(timestamp(up))", moment)
+        return scraped_s is not None and moment.now_s - scraped_s > self._stale_s(query)
 
     def _read_as_written(
         self, queries: Iterable[str], moment: Moment
@@ -108,20 +131,8 @@ class Queries:
         ages_s = self._ages_s(answers, moment.now_s, moment.ends_s)
         return {query: self._reading(query, answer, ages_s, moment) for query, answer in answers.items()}, ages_s
 
-    def _quiet_reading(self, query: str, moment: Moment) -> Reading | None:
-        """The reading of a query in which quiet counters are 0; None if it has no value either."""
-        readings, ages_s = self._read_as_written([query], moment)
-        is_alive = bool(ages_s) or not self.parts(query).selectors
-        return readings[query] if is_alive and not readings[query].problem else None
-
-    def _is_up(self, selector: Selector, moment: Moment, *, may_be_new: bool = False) -> bool:
-        return self._number(target_query(selector, may_be_new=may_be_new), moment) == 1.0
-
-    def _number(self, query: str, moment: Moment, if_failing: float | None = None) -> float | None:
-        try:
-            samples = self.prometheus.send_instant(query, moment.now_s, moment.ends_s).result()
-        except PlantError:
-            return if_failing
+    def _number(self, query: str, moment: Moment) -> float | None:
+        samples = self.prometheus.send_instant(query, moment.now_s, moment.ends_s).result()
         return samples[0].value if samples else None
 
     def _selectors(self, queries: Iterable[str]) -> list[Selector]:
@@ -135,14 +146,14 @@ class Queries:
             for selector, offset_s in self.parts(query).offsets_s.items():
                 read_at_s[selector] = max(now_s - offset_s, read_at_s.get(selector, -math.inf))
         answers = {selector: send(f"max(timestamp({selector}))", at_s, ends_s) for selector, at_s in read_at_s.items()}
-        ages_s = {}
+        ages_s: dict[Selector, float] = {}
         for selector, answer in answers.items():
             try:
                 samples = answer.result()
             except TokenRefusedError:
                 raise
             except PlantError:  # `timestamp` fails for several metrics with the same labels; the query itself may work
-                ages_s[selector] = 0.0
+                ages_s |= {} if selector.name else {selector: 0.0}
                 continue
             if samples:
                 ages_s[selector] = read_at_s[selector] - samples[0].value
@@ -162,11 +173,9 @@ class Queries:
         except TokenRefusedError:
             raise
         except PlantError as error:
-            return Reading(problem=f"has a query that fails: {getattr(error, 'reason', error)}", is_blind=True)
+            return _failed(error)
         if problem := self._staleness(query, ages_s):
-            # If Prometheus has scraped nothing at all lately, as after its restart, the program may be well.
-            scraped_s = self._number("max(timestamp(up))", moment) or math.inf
-            return Reading(problem=problem, is_blind=moment.now_s - scraped_s > self._stale_s(query))
+            return Reading(problem=problem, is_blind=self._has_scraped_nothing(query, moment))
         if problem := self._shape_problem(query, samples, ages_s):
             return Reading(problem=problem, is_blind=len(samples) > 1)
         age_s = max((ages_s.get(selector, 0.0) for selector in self.parts(query).selectors), default=0.0)
@@ -200,6 +209,10 @@ class Queries:
         if 0.0 < parts.window_s < 2.0 * interval_s:
             return f"has no series: its range is too short for a scrape every {duration(interval_s)}; use four of those"
         return "has no series, although its metrics exist: check its comparisons, and that their labels match"
+
+
+def _failed(error: PlantError) -> Reading:
+    return Reading(problem=f"has a query that fails: {getattr(error, 'reason', error)}", is_blind=True)
 
 
 def _no_series(selector: Selector) -> str:

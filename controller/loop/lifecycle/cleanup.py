@@ -8,6 +8,7 @@ A run that crashed, or whose plant did not answer at its end, may leave actions 
 as open until all of that is undone.
 """
 
+import os
 import time
 from collections.abc import Callable
 from contextlib import closing
@@ -27,7 +28,8 @@ from state.machine.event_fields import only
 from state.machine.state_machine import PhaseMachine
 
 RELEASE_COMMAND = "iace release --all"
-COMMANDS_S = 20.0  # for those of all rollbacks; the background process does the rest, and systemd waits 30 s
+# For the commands of all rollbacks. systemd waits 30 s, and the background process does the rest. In a pod it cannot.
+COMMANDS_S = 880.0 if "KUBERNETES_SERVICE_HOST" in os.environ else 20.0
 
 
 @dataclass(frozen=True, slots=True)

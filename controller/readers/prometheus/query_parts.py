@@ -12,7 +12,7 @@ from controller.readers.prometheus.promql import QUOTED, Selector, parse_selecto
 
 _BRACES = rf"\{{(?:{QUOTED}|[^}}\"'`])*\}}"
 _TOKEN = re.compile(
-    rf"""{QUOTED} | \#.*
+    rf"""{QUOTED}
     | (?i:by|without|on|ignoring|group_left|group_right) \s* \( (?:{QUOTED}|[^)])* \)
     | \[ (?P<range>[^\]:]*) (?::[^\]]*)? \]
     | (?i:offset) \s* (?P<offset> -?\s*[0-9.][\w.]* | \( [^()]* \) )
@@ -23,6 +23,8 @@ _TOKEN = re.compile(
     | (?P<selector> [A-Za-z_:][\w:]* (?:\s*{_BRACES})? | {_BRACES} )""",
     re.VERBOSE,
 )
+_COMMENT = re.compile(rf"{QUOTED}|#.*")
+_NO_CONDITION = re.compile(r">=0|(<|!=)\+?inf", re.IGNORECASE)  # these only drop NaN and infinity
 _DURATION = re.compile(r"([0-9.]+)(ms|[smhdwy]|)")
 _DURATIONS = re.compile(r"(?:[0-9.]+(?:ms|[smhdwy]|))+")
 _SECONDS = {"ms": 0.001, "": 1, "s": 1, "m": 60, "h": 3600, "d": 86_400, "w": 604_800, "y": 31_536_000}
@@ -55,6 +57,7 @@ class Comparison(NamedTuple):
     value: str
     operator: str
     threshold: str
+    is_alone: bool  # the query has no other one
 
 
 @dataclass(slots=True)
@@ -96,6 +99,7 @@ class QueryParts(NamedTuple):
     @classmethod
     def of(cls, query: str) -> Self:
         """Read a query."""
+        query = _COMMENT.sub(lambda match: " " * len(match[0]) if match[0][0] == "#" else match[0], query)
         uses: list[_Use] = []
         latest: list[_Use] = []  # those of the operand that has just ended
         openings: list[tuple[re.Match[str], int]] = []
@@ -127,23 +131,34 @@ class QueryParts(NamedTuple):
 
 def _comparison(query: str) -> Comparison | None:
     """The comparison that decides whether a query has a value. One after `and` only guards it, as against a 0."""
-    query, depth = query.strip(), 0
-    comparison, end = None, len(query)
+    query = _unenclosed(query)
+    operands: list[list[re.Match[str]]] = [[]]  # the comparisons of each operand of and, or and unless
+    joints: list[re.Match[str]] = []
+    depth = 0
     for token in _TOKEN.finditer(query):
         depth += bool(token["opening"]) - bool(token["closing"])
-        if depth:
-            continue
-        if token["set_operator"]:
-            if token["set_operator"].lower() == "or":
-                return None
-            end = min(end, token.start())
-        elif token["comparison"] and not token["bool"] and token.start() < end:
-            comparison = token
-    if comparison is not None:
-        value, threshold = query[: comparison.start()], query[comparison.end() : end]
-        return Comparison(" ".join(value.split()), comparison["comparison"], threshold.strip())
-    first = query[:end].strip()
-    return _comparison(first[1:-1]) if _is_enclosed(first) else None
+        if not depth and token["set_operator"]:
+            joints.append(token)
+            operands.append([])
+        elif not depth and token["comparison"] and not token["bool"]:
+            operands[-1].append(token)
+    alternatives = (found for joint, found in zip(joints, operands[1:], strict=True) if joint[0].lower() == "or")
+    if not all(alternatives):
+        return None
+    first = query[: joints[0].start()] if joints else query
+    if not operands[0]:
+        return _comparison(first) if joints and _is_enclosed(first.strip()) else None
+    token = operands[0][-1]
+    value, threshold = (" ".join(side.split()) for side in (first[: token.start()], first[token.end() :]))
+    if value == threshold or _NO_CONDITION.fullmatch(f"{token['comparison']}{threshold}"):
+        return None
+    return Comparison(value, token["comparison"], threshold, is_alone=sum(map(len, operands)) == 1)
+
+
+def _unenclosed(query: str) -> str:
+    while _is_enclosed(query := query.strip()):
+        query = query[1:-1]
+    return query
 
 
 def _is_enclosed(query: str) -> bool:
@@ -162,7 +177,7 @@ def _seconds(duration: str) -> float:
     def number(match: re.Match[str]) -> str:
         return repr(sum(float(count) * _SECONDS[unit] for count, unit in _DURATION.findall(match[0])))
 
-    with suppress(ValueError, SyntaxError, ZeroDivisionError, RecursionError):
+    with suppress(ValueError, SyntaxError, TypeError, ZeroDivisionError, RecursionError, MemoryError):
         return _evaluated(ast.parse(_DURATIONS.sub(number, duration).strip(), mode="eval").body)
     return 0.0
 

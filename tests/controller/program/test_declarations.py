@@ -108,6 +108,7 @@ def test_a_recipe_is_valid_and_short(recipe):
         ("sum without (a) (rate(x[5m])) / on (b) group_left (c) y offset 1h", ["x", "y"], 300),
         ("max_over_time(job:errors:rate1m[10m:1m]) > 1e3", ["job:errors:rate1m"], 600),
         ("max_over_time(avg_over_time(rate(x[30s])[2m:])[5m:10s]) / rate(y[6m])", ["x", "y"], 450),
+        ("rate(x[{{ 5m }}])", ["x"], 0),
         ("rate(x[2*1m])", ["x"], 120),
         ("rate(x[1m] offset 30s)", ["x"], 90),
         ("rate(x[1m]) / avg_over_time(rate(x[1m])[1h:] offset 1d) or (order_total)", ["x", "order_total"], 60),
@@ -155,6 +156,9 @@ def test_neither_the_shown_settings_nor_their_refusal_has_a_password(tmp_path, t
         ("max(lag{a='>'}) > 5", """query = "max(lag{a='>'})", side = "at_most" and healthy = 5"""),
         ("(hits / all <= 0.9) and on () up", 'query = "hits / all", side = "at_least" and healthy = 0.9'),
         ("5 < max(lag)", 'query = "max(lag)", side = "at_most" and healthy = 5'),
+        ("sum(a) # errors\\n / sum(b) > 0.1 # many", 'query = "sum(a) / sum(b)"'),
+        ("lag > 5 or errors > 1", "leave the comparison out"),
+        ("a / b >= 0", ""),
         ("up == 0", "leave the comparison out"),
         ("max(lag) > bool 5", ""),
         ("(errors > 0) / (all > 0)", ""),
@@ -164,6 +168,6 @@ def test_neither_the_shown_settings_nor_their_refusal_has_a_password(tmp_path, t
 )
 def test_a_pasted_alert_is_refused_with_what_to_write(tmp_path, query, remedy):
     """A comparison that only guards or filters a value is none."""
-    text = re.sub(r"(?m)^query = .*", f'query = "{query}"', f"{HEAD}choices = [2, 4]\n{SETTER}")
+    text = re.sub(r"(?m)^query = .*", lambda _: f'query = "{query}"', f"{HEAD}choices = [2, 4]\n{SETTER}")
     with pytest.raises(ConfigInvalidError, match=re.escape(remedy)) if remedy else nullcontext():
         assert load(tmp_path, text).kpi["wait"].query == query

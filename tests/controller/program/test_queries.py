@@ -1,6 +1,7 @@
 """A query gives one number, or says why it has none; with a real Prometheus."""
 
 import time
+from contextlib import closing
 from http.server import BaseHTTPRequestHandler
 
 import pytest
@@ -19,6 +20,7 @@ class Exporter(Stack):
     """A target with a few series, of which one has stopped."""
 
     recipe = "redis"
+    program_up = 1
 
     def start(self):
         stack, self.is_troubled = self, True
@@ -28,6 +30,7 @@ class Exporter(Stack):
             def do_GET(self):
                 text = f'wait{{pod="a"}} 3\nwait{{pod="b"}} 5\nzero 0\nold 1 {stopped_ms}\ncount_total {time.time()}\n'
                 text += f'requests_total{{app="shop",code="200"}} {time.time()}\n'
+                text += f"shop_up {stack.program_up}\n"
                 text += f"crashes_total {time.time()}\n" if stack.is_troubled else ""
                 self.send_response(200)
                 self.send_header("Content-Type", "text/plain; version=0.0.4")
@@ -81,6 +84,7 @@ def test_it_finds_the_interval_and_the_window(queries):
         ('sum(rate(requests_total{code=~"5.."}[10s])) / sum(rate(requests_total[10s]))', 0),
         ('increase(requests_total{app="shop",code="503"}[10s])', 0),
         ("sum(rate(crashes_total[1s]))", 0),
+        ("rate(crashes_total[1s]) / rate(count_total[10s])", 0),
     ],
 )
 def test_a_query_gives_its_number(queries, query, value):
@@ -97,6 +101,7 @@ def test_a_query_gives_its_number(queries, query, value):
         ("sum(wiat) or vector(0)", "Prometheus has nothing for wiat"),
         ('sum(errors{job="dead"}) or vector(0)', "Prometheus has nothing for errors"),
         ('sum(rate(requests_total{app="dead",code="503"}[10s])) or vector(0)', "Prometheus has nothing for"),
+        ('sum(rate(requests_total{status="503"}[10s])) / sum(rate(requests_total[10s]))', "nothing for requests_total"),
         ("sum(rate(crahses_total[10s]))", "Prometheus has nothing for crahses_total"),
         ("wait > 100", "check its comparisons"),
         ("rate(count_total[1s])", "its range is too short for a scrape every 2 s"),
@@ -126,7 +131,23 @@ def test_an_offset_makes_no_sample_stale(queries):
     assert read(queries, "max(wait offset 1m)", ahead_s=60.0).value == 5
 
 
-def test_the_doctor_finds_a_misspelt_metric_behind_a_zero(queries):
+def test_the_doctor_learns_which_metrics_a_zero_may_stand_for(queries):
     ends_s = time.monotonic() + 30
-    query = "(sum(rate(crahses_total[1m])) or sum(rate(crashes_total[1m])) or vector(0)) / max(wait)"
-    assert queries.unknown_metrics(query, queries.prometheus.now_s(ends_s), ends_s) == ["crahses_total"]
+    query = "(sum(rate(crahses_total[1m])) or sum(rate(crashes_total[1m])) or sum(wiat{job='redis'})) / max(wait)"
+    unseen = queries.unseen_selectors(query, queries.prometheus.now_s(ends_s), ends_s)
+    assert {selector.name: "wait" in metrics for selector, metrics in unseen.items()} == {
+        "crahses_total": False,
+        "wiat": True,
+    }
+
+
+def test_a_dead_program_behind_its_exporter_has_no_zeros(tmp_path):
+    """The exporter is up, and says that its program is not."""
+    with Exporter(tmp_path) as stack:
+        stack.monitor(1)
+        with closing((queries := Queries(PlantSettings(url=stack.prometheus_url))).prometheus):
+            until(lambda: not read(queries, "crashes_total").problem)
+            stack.is_troubled, stack.program_up = False, 0
+            until(lambda: read(queries, "crashes_total").problem)
+            for query in ("sum(rate(crashes_total[1s]))", "(max(crashes_total) or vector(0)) / max(wait)"):
+                assert "nothing for crashes_total" in read(queries, query).problem
