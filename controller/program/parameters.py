@@ -2,6 +2,7 @@
 
 import math
 import threading
+import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import Future, wait
 from typing import Any, NamedTuple
@@ -53,7 +54,7 @@ class DeclaredParameters(ParameterWriter):
         self._shown: dict[str, Shown] = {}
         self._readings: dict[str, Future[Shown]] = {}
         self._mended: set[str] = set()  # former parameters for which the declared ones stand in
-        self._slow: set[str] = set()
+        self._took_s: dict[str, float] = {}  # the latest reading of each
         self._jobs: list[_Job] = []
 
     @property
@@ -96,10 +97,10 @@ class DeclaredParameters(ParameterWriter):
         begun = self.in_use.keys() - writing - self._readings.keys()
         for name in begun:
             self._readings[name] = in_thread(self._read, self.in_use[name])
-        awaited = begun - self._slow if timeout_s <= QUICK_S else self._readings.keys()
+        quick = [name for name in begun if self._took_s.get(name, 0.0) <= QUICK_S]
+        awaited = quick if timeout_s <= QUICK_S else list(self._readings)
         wait([self._readings[name] for name in awaited], None if math.isinf(timeout_s) else timeout_s)
         self._collect_readings()
-        self._slow = set(self._readings)
         # A parameter that IACE must leave alone is still watched while a trial's value may be in force.
         return _values({name: shown for name, shown in self._shown.items() if not shown.problem or name in on_trial})
 
@@ -146,7 +147,9 @@ class DeclaredParameters(ParameterWriter):
 
     def _read(self, parameter: Parameter) -> Shown:
         """Read a parameter. Its owner may have mended a command that no longer works, as after a new password."""
+        started_s = time.monotonic()
         shown, declared = parameter.read(), self.declared.get(parameter.name, parameter)
+        self._took_s[parameter.name] = time.monotonic() - started_s
         is_broken = shown.value is None or parameter.failure is not None
         is_comparable = declared is not parameter and declared.table.notation.words == parameter.table.notation.words
         # Only the trial's own value shows that the new commands are for the same program.
