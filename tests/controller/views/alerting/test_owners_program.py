@@ -21,6 +21,7 @@ from controller.views.alerting.alerts import Reader, by_name
 from controller.views.alerting.messages import Delivery
 from controller.views.report.plant_calendar import PlantCalendar
 from controller.views.status.in_force import in_force
+from metrics.notation import Notation
 from state.action import DecideProposal
 from state.exit_codes import ExitCode
 from state.healing import HealingPolicy
@@ -275,5 +276,18 @@ def test_the_sentence_says_what_a_trial_has_requested(pool, fields, expected):
     """A late system still runs on other values, so none are said to be in force."""
     trial = replace(Trial(1, "k", {"pool": 5}, {"pool": pool}, SEARCH, {}, 60.0), **fields)
     durable = DurableState(PhaseMachine(daemon=True), trial=trial, tuned={"pool": TunedParameter(4, 6)})
-    sentence = in_force(SimpleNamespace(durable=durable, calendar=PlantCalendar(), healing=HealingPolicy()))
-    assert sentence.endswith(f": IACE has requested {expected}")
+    assert sentence_of(durable).endswith(f": IACE has requested {expected}")
+
+
+def sentence_of(durable, parameters=None, **notations):
+    """That of a daemon without declared parameters, whose journal has these notations."""
+    record = SimpleNamespace(past=lambda: SimpleNamespace(trials=SimpleNamespace(notations=notations)))
+    fields = {"calendar": PlantCalendar(), "healing": HealingPolicy(), "record": record, "parameters": parameters}
+    return in_force(SimpleNamespace(durable=durable, **fields))
+
+
+def test_a_failed_rollback_names_the_value_that_shows_with_its_unit():
+    """The latest step may never have been written, and the parameter may no longer be declared."""
+    trial = Trial(1, "k", {"size": 1024}, {"size": 4096}, SEARCH, {}, 60.0, rollback_key="r", superseded={"size": 2048})
+    durable = DurableState(PhaseMachine(daemon=True), failed_rollback=trial)
+    assert sentence_of(durable, {"size": 2048}, size=Notation("kB")).endswith("size = 2kB (yours: 1kB) may still apply")
