@@ -15,7 +15,7 @@ from metrics.errors import PlantUnavailableError
 from metrics.parameters import Parameters
 from state.action import ApplyParameters
 
-SHOWN_WITHIN_S = 20.0  # a rollback is awaited so long, which allows for a scrape
+VERIFY_S = 20.0  # a rollback is awaited so long, which allows for a scrape
 POLL_S = 1.0
 _REMEDY = ". These are the commands with which the trial began: if you have corrected them since, start iace govern"
 
@@ -33,7 +33,7 @@ def roll_back_stored(
     changed = [parameter for parameter in from_stored(stored, queries, records) if parameter.name in names]
     parameters = DeclaredParameters(changed, on_trial=lambda: names)
     try:
-        present = parameters.read(SHOWN_WITHIN_S if dry_run else math.inf)
+        present = parameters.read(VERIFY_S if dry_run else math.inf)
         if not names <= present.keys() and (dry_run or not rollback.is_forced):
             problems = "; ".join(problem.private_text for problem in parameters.problems.values())
             raise PlantUnavailableError(f"{problems}{_REMEDY}")
@@ -52,7 +52,7 @@ def roll_back_stored(
 
 def _doubt(parameters: DeclaredParameters, rollback: ApplyParameters) -> str:
     """Why a rollback that was just written is not verified; "" once it is."""
-    ends_s = time.monotonic() + SHOWN_WITHIN_S
+    ends_s = time.monotonic() + VERIFY_S
     while True:
         present = parameters.read(math.inf)
         if parameters.in_doubt.failed:

@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 from controller.config.secrets import plant_headers
 from controller.config.settings import PlantSettings
-from controller.program.quiet_counters import PAST, new_target_query, target_of, target_query, without_events
+from controller.program.quiet_counters import new_target_query, past_series, target_of, target_query, without_events
 from controller.readers.prometheus.prometheus_client import (
     Moment,
     Prometheus,
@@ -90,7 +90,7 @@ class Queries:
         """The selectors that have lately had no series, each with its target's metrics; raises `PlantError`."""
         parts, moment, unseen = self.parts(query), Moment(self.prometheus, now_s, ends_s), {}
         for selector in parts.selectors if _FOR_ABSENCE.isdisjoint(parts.functions) else ():
-            if selector.name and self._number(f"count(last_over_time({selector}[{PAST}]))", moment) is None:
+            if selector.name and self._number(f"count({past_series(selector)})", moment) is None:
                 target = target_of(selector)
                 near = target if target.matchers else target.where("__name__", "=~", f"{selector.name[:2]}.*")
                 samples = self.prometheus.send_instant(f"count by (__name__) ({near})", now_s, ends_s).result()
@@ -99,7 +99,7 @@ class Queries:
 
     def _with_missing(self, query: str, reading: Reading, missing: Sequence[Selector], moment: Moment) -> Reading:
         """The reading of a query that lacks series. They have had no events, or their program is down."""
-        parts, stale_s = self.parts(query), self._stale_s(query)
+        parts, stale_s = self.parts(query), _stale_s(self.interval_s(query))
         states = {selector: self._number(target_query(selector, stale_s), moment) for selector in missing}
         proven = {selector for selector, state in states.items() if state}
         if 0.0 not in states.values():
@@ -120,7 +120,7 @@ class Queries:
     def _has_scraped_nothing(self, query: str, moment: Moment) -> bool:
         """Whether Prometheus has had a gap, as after its restart. A program that pushes its metrics has no `up`."""
         scraped_s = self._number("max(timestamp(up))", moment)
-        return scraped_s is not None and moment.now_s - scraped_s > self._stale_s(query)
+        return scraped_s is not None and moment.now_s - scraped_s > _stale_s(self.interval_s(query))
 
     def _read_as_written(
         self, queries: Iterable[str], moment: Moment
@@ -181,15 +181,10 @@ class Queries:
         age_s = max((ages_s.get(selector, 0.0) for selector in self.parts(query).selectors), default=0.0)
         return Reading(as_reading(samples[0].value), age_s=age_s)
 
-    def _stale_s(self, query: str) -> float:
-        return max(STALE_INTERVALS * (self.interval_s(query) or USUAL_INTERVAL_S), STALE_MIN_S)
-
     def _staleness(self, query: str, ages_s: Mapping[Selector, float]) -> str:
         """Why the value of a query would not be of the present; a rate lasts for its window after a target has died."""
-        parts = self.parts(query)
-        for selector in parts.selectors:
-            interval_s = self._intervals_s.get(selector, USUAL_INTERVAL_S)
-            if ages_s.get(selector, 0.0) > max(STALE_INTERVALS * interval_s, STALE_MIN_S):
+        for selector in self.parts(query).selectors:
+            if ages_s.get(selector, 0.0) > _stale_s(self._intervals_s.get(selector)):
                 age = duration(ages_s[selector])
                 return f"is stale: the latest sample of {selector} is {age} old; check its target in Prometheus"
         return ""
@@ -209,6 +204,11 @@ class Queries:
         if 0.0 < parts.window_s < 2.0 * interval_s:
             return f"has no series: its range is too short for a scrape every {duration(interval_s)}; use four of those"
         return "has no series, although its metrics exist: check its comparisons, and that their labels match"
+
+
+def _stale_s(interval_s: float | None) -> float:
+    """The age from which a sample is stale, for a scrape interval that may be unknown."""
+    return max(STALE_INTERVALS * (interval_s or USUAL_INTERVAL_S), STALE_MIN_S)
 
 
 def _failed(error: PlantError) -> Reading:

@@ -23,7 +23,7 @@ def without_events(query: str, parts: QueryParts, missing: Container[Selector], 
     for counter in sorted(parts.counters, key=lambda counter: counter.call.start, reverse=True):
         selector = counter.selector
         if selector in missing and not parts.offsets_s[selector]:
-            zero = f"(0 * {_past(selector)})" if selector in proven else _zero_by_other_outcomes(query, counter)
+            zero = f"(0 * {past_series(selector)})" if selector in proven else _zero_by_other_outcomes(query, counter)
             query = f"{query[: counter.call.start]}{zero or query[counter.call]}{query[counter.call.stop :]}"
     return query
 
@@ -32,12 +32,17 @@ def target_query(selector: Selector, stale_s: float) -> str:
     """A query that gives 1 while a target that has had this selector is up, and 0 while all of them are down."""
     # Any pod of a job may have its counter. With further labels, the other pods may be other programs.
     labels = "job" if selector.labels <= set(TARGET) else label_list(TARGET)
-    return _state_of(selector, stale_s, f" and on ({labels}) {_past(selector)}")
+    return _state_of(selector, stale_s, f" and on ({labels}) {past_series(selector)}")
 
 
 def new_target_query(selector: Selector, stale_s: float) -> str:
     """The state of the targets that a selector without any past names by `job` and `instance`, as 1 or 0."""
-    return _state_of(selector, stale_s, f" unless on () {_past(selector)}")
+    return _state_of(selector, stale_s, f" unless on () {past_series(selector)}")
+
+
+def past_series(selector: Selector) -> str:
+    """A query for the series that a selector has had lately, even if they have ended."""
+    return f"last_over_time({selector}[{PAST}])"
 
 
 def target_of(selector: Selector, name: str = "") -> Selector:
@@ -51,10 +56,6 @@ def _state_of(selector: Selector, stale_s: float, condition: str) -> str:
     # An exporter is up even if its program is dead, which a gauge such as redis_up says.
     program_up = target_of(selector).where("__name__", "=~", "[a-z]+_up")
     return f"max(({targets} unless {on} min by ({label_list(TARGET)}) ({program_up}) == 0) or 0 * {targets})"
-
-
-def _past(selector: Selector) -> str:
-    return f"last_over_time({selector}[{PAST}])"
 
 
 def _zero_by_other_outcomes(query: str, counter: Counter) -> str:
